@@ -60,7 +60,7 @@ fn cpu_time() -> Duration {
 }
 
 /// Runs `parse`, and panics if it needs too much heap or CPU time for an input of this size. Calls must not be nested.
-pub fn bounded<T>(input_bytes: usize, parse: impl FnOnce() -> T) -> T {
+pub(crate) fn bounded<T>(input_bytes: usize, parse: impl FnOnce() -> T) -> T {
     let (before, started) = (ALLOCATED.load(Ordering::Relaxed), cpu_time());
     PEAK.store(before, Ordering::Relaxed);
     let result = parse();

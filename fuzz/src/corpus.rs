@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 
-pub fn data(path: &str) -> PathBuf {
+pub(crate) fn data(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data").join(path)
 }
 
 /// The decompressed content of a `.gz` file in `tests/data`.
-pub fn gunzip(path: &str) -> Vec<u8> {
+pub(crate) fn gunzip(path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let file = File::open(data(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
     GzDecoder::new(file).read_to_end(&mut bytes).expect("gzip");
@@ -20,7 +20,7 @@ pub fn gunzip(path: &str) -> Vec<u8> {
 
 /// The files of a recorded data directory, with their relative paths. The preallocated zeros at the end of each WAL
 /// segment are trimmed to about 4 KiB.
-pub fn data_dir(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
+pub(crate) fn data_dir(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let file = File::open(data(&format!("fixtures/data-dirs/{name}.tar.gz")))
         .unwrap_or_else(|error| panic!("{name}: {error}"));
     let mut archive = tar::Archive::new(GzDecoder::new(file));
@@ -44,7 +44,7 @@ pub fn data_dir(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// The content of all files with this extension in these data directories.
-pub fn files(directories: &[&str], extension: &str) -> Vec<Vec<u8>> {
+pub(crate) fn files(directories: &[&str], extension: &str) -> Vec<Vec<u8>> {
     let all = directories.iter().flat_map(|name| data_dir(name));
     let wanted = |path: &Path| path.extension().is_some_and(|found| found == extension);
     let found: Vec<Vec<u8>> = all.filter(|(path, _)| wanted(path)).map(|(_, bytes)| bytes).collect();

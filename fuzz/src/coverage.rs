@@ -19,7 +19,7 @@ extern "C" fn __sanitizer_cov_8bit_counters_init(start: *mut u8, end: *mut u8) {
 }
 
 /// What the iterations so far have reached.
-pub struct Coverage {
+pub(crate) struct Coverage {
     /// The counters of the last iteration.
     hits: Vec<u8>,
     /// For each edge, one bit per power of two: a loop that runs much more often than before is progress too.
@@ -29,7 +29,7 @@ pub struct Coverage {
 
 impl Coverage {
     /// Ignores all that has run before.
-    pub fn new() -> anyhow::Result<Coverage> {
+    pub(crate) fn new() -> anyhow::Result<Coverage> {
         let count = COUNT.load(Ordering::Relaxed);
         ensure!(count > 0, "this build has no coverage counters; run fuzz/guided, which adds them");
         let mut coverage = Coverage {
@@ -41,12 +41,12 @@ impl Coverage {
         Ok(coverage)
     }
 
-    pub fn edges(&self) -> usize {
+    pub(crate) fn edges(&self) -> usize {
         self.edges
     }
 
     /// Adds what has run since the last call, and returns whether any of it is new.
-    pub fn update(&mut self) -> bool {
+    pub(crate) fn update(&mut self) -> bool {
         self.take_counters();
         let mut is_new = false;
         for (hits, seen) in self.hits.chunks(BLOCK).zip(self.seen.chunks_mut(BLOCK)) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Input {
+pub(crate) struct Input {
     /// Yields the random numbers that the target draws.
     pub seed: u64,
     /// Without them, the target runs on intact seeds, apart from `edits`.
@@ -20,20 +20,20 @@ pub struct Input {
 
 /// One more mutation at a site: the target's nth call of [`crate::mutate::FuzzRng::repeat`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Edit {
+pub(crate) struct Edit {
     pub site: usize,
     pub seed: u64,
 }
 
 /// How many choices and sites a target has used for an input.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub choices: usize,
     pub sites: usize,
 }
 
 impl Input {
-    pub fn random(seed: u64) -> Input {
+    pub(crate) fn random(seed: u64) -> Input {
         Input {
             seed,
             has_random_edits: true,
@@ -41,7 +41,7 @@ impl Input {
         }
     }
 
-    pub fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("an input serializes to JSON")
     }
 }

@@ -2,13 +2,12 @@
 
 use std::ops::Range;
 
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 use crate::input::{Input, Shape};
 
 /// The source of randomness for one iteration. It plays back an [`Input`].
-pub struct FuzzRng<'a> {
+pub(crate) struct FuzzRng<'a> {
     input: &'a Input,
     random: SplitMix,
     shape: Shape,
@@ -40,7 +39,7 @@ fn run_around(text: &[u8], at: usize, matches: fn(&u8) -> bool) -> Range<usize> 
 }
 
 impl<'a> FuzzRng<'a> {
-    pub fn new(input: &'a Input) -> FuzzRng<'a> {
+    pub(crate) fn new(input: &'a Input) -> FuzzRng<'a> {
         FuzzRng {
             input,
             random: SplitMix(input.seed),
@@ -50,11 +49,11 @@ impl<'a> FuzzRng<'a> {
     }
 
     /// How much of its input the target has used so far.
-    pub fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self) -> Shape {
         self.shape
     }
 
-    pub fn next_u64(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         let drawn = self.random.next_u64();
         if self.is_in_added_edit {
             return drawn;
@@ -66,7 +65,7 @@ impl<'a> FuzzRng<'a> {
 
     /// Calls `edit` this many times, and once more for each edit that the guided search has added here. Targets make
     /// their mutations through it, so that the search can stack them, or leave them out to run an intact seed.
-    pub fn repeat(&mut self, times: usize, mut edit: impl FnMut(&mut Self)) {
+    pub(crate) fn repeat(&mut self, times: usize, mut edit: impl FnMut(&mut Self)) {
         if self.is_in_added_edit {
             return (0..times).for_each(|_| edit(self));
         }
@@ -85,13 +84,13 @@ impl<'a> FuzzRng<'a> {
     }
 
     /// As [`FuzzRng::repeat`], one to three times.
-    pub fn edit(&mut self, edit: impl FnMut(&mut Self)) {
+    pub(crate) fn edit(&mut self, edit: impl FnMut(&mut Self)) {
         let times = *self.pick(&[1, 1, 2, 3]);
         self.repeat(times, edit);
     }
 
     /// A number next to `number`, or one that commonly exposes an overflow.
-    pub fn near_or_boundary(&mut self, number: u64) -> u64 {
+    pub(crate) fn near_or_boundary(&mut self, number: u64) -> u64 {
         let base = match self.below(3) {
             0 => number,
             1 => u64::MAX,
@@ -101,7 +100,7 @@ impl<'a> FuzzRng<'a> {
     }
 
     /// Changes one number in a text, or sometimes any bytes. A run of 16 digits is taken to be hexadecimal.
-    pub fn edit_text(&mut self, text: &mut Vec<u8>, dictionary: &[&[u8]]) {
+    pub(crate) fn edit_text(&mut self, text: &mut Vec<u8>, dictionary: &[&[u8]]) {
         let starts_number =
             |at: &usize| text[*at].is_ascii_digit() && !text[..*at].last().is_some_and(u8::is_ascii_digit);
         let starts: Vec<usize> = (0..text.len()).filter(starts_number).collect();
@@ -121,31 +120,31 @@ impl<'a> FuzzRng<'a> {
     }
 
     /// A number in `0..n`, or 0 if `n` is 0.
-    pub fn below(&mut self, n: usize) -> usize {
+    pub(crate) fn below(&mut self, n: usize) -> usize {
         (self.next_u64() % n.max(1) as u64) as usize
     }
 
     /// True with probability `1/n`.
-    pub fn one_in(&mut self, n: usize) -> bool {
+    pub(crate) fn one_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }
 
-    pub fn pick<'t, T>(&mut self, list: &'t [T]) -> &'t T {
+    pub(crate) fn pick<'t, T>(&mut self, list: &'t [T]) -> &'t T {
         &list[self.below(list.len())]
     }
 
-    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
+    pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
         (0..len).map(|_| self.next_u64() as u8).collect()
     }
 
     /// Applies one to eight random mutations. `dictionary` holds tokens that are meaningful in the format.
-    pub fn mutate(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
+    pub(crate) fn mutate(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
         let max_mutations = *self.pick(&[1, 3, 8]);
         let times = 1 + self.below(max_mutations);
         self.repeat(times, |rng| rng.mutate_once(bytes, dictionary));
     }
 
-    pub fn mutate_once(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
+    pub(crate) fn mutate_once(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
         let at = self.below(bytes.len() + 1);
         let max_len = *self.pick(&[1, 4, 16, 200]);
         let end = (at + 1 + self.below(max_len)).min(bytes.len());
@@ -185,7 +184,7 @@ impl<'a> FuzzRng<'a> {
     }
 
     /// Returns a mutated copy of a random seed, occasionally spliced with a second one.
-    pub fn mutated(&mut self, seeds: &[Vec<u8>], dictionary: &[&[u8]]) -> Vec<u8> {
+    pub(crate) fn mutated(&mut self, seeds: &[Vec<u8>], dictionary: &[&[u8]]) -> Vec<u8> {
         let mut bytes = self.pick(seeds).clone();
         if self.one_in(8) {
             let other = self.pick(seeds);

@@ -63,7 +63,7 @@ fn join(fields: &[Field]) -> Vec<u8> {
 }
 
 /// Changes, adds, repeats or deletes one field, at any depth. `dictionary` is for text and other bytes.
-pub fn edit(message: &mut Vec<u8>, dictionary: &[&[u8]], rng: &mut FuzzRng<'_>) {
+pub(crate) fn edit(message: &mut Vec<u8>, dictionary: &[&[u8]], rng: &mut FuzzRng<'_>) {
     let Some(mut fields) = split(message).filter(|fields| !fields.is_empty() && !rng.one_in(10)) else {
         return rng.mutate_once(message, dictionary);
     };
@@ -98,7 +98,7 @@ pub fn edit(message: &mut Vec<u8>, dictionary: &[&[u8]], rng: &mut FuzzRng<'_>) 
 }
 
 /// The fields of `edited` that `intact` lacks. Appended to another message, they make the same change there.
-pub fn added_fields(intact: &[u8], edited: &[u8]) -> Vec<u8> {
+pub(crate) fn added_fields(intact: &[u8], edited: &[u8]) -> Vec<u8> {
     let (intact, mut fields) = (split(intact).unwrap_or_default(), split(edited).unwrap_or_default());
     fields.retain(|field| !intact.contains(field));
     join(&fields)

@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 use crate::coverage::Coverage;
 use crate::input::{Edit, Input, Shape};
@@ -20,7 +19,7 @@ struct Kept {
     shape: Shape,
 }
 
-pub struct Search {
+pub(crate) struct Search {
     /// Otherwise it only counts edges.
     is_guided: bool,
     random: SplitMix,
@@ -31,7 +30,7 @@ pub struct Search {
 }
 
 impl Search {
-    pub fn new(seed: u64, is_guided: bool) -> anyhow::Result<Search> {
+    pub(crate) fn new(seed: u64, is_guided: bool) -> anyhow::Result<Search> {
         Ok(Search {
             is_guided,
             random: SplitMix(seed),
@@ -46,7 +45,7 @@ impl Search {
         (self.random.next_u64() % n.max(1) as u64) as usize
     }
 
-    pub fn next_input(&mut self) -> Input {
+    pub(crate) fn next_input(&mut self) -> Input {
         let seed = self.random.next_u64();
         if self.iterations < INTACT_ITERATIONS {
             return Input { seed, ..Input::default() };
@@ -80,7 +79,7 @@ impl Search {
     }
 
     /// Call it right after the target has run on `input`.
-    pub fn record(&mut self, input: &Input, shape: Shape) {
+    pub(crate) fn record(&mut self, input: &Input, shape: Shape) {
         if self.coverage.update() {
             let input = input.clone();
             self.kept.push(Kept { input, shape });

@@ -15,7 +15,7 @@ use crate::{Mode, Plan};
 const NUMBER_BYTES: usize = 8;
 
 /// Runs the plan's iterations, and writes each one's number to `progress` first. A panic aborts the process.
-pub fn run(target: &Target, plan: &Plan, progress: &Path) -> anyhow::Result<()> {
+pub(crate) fn run(target: &Target, plan: &Plan, progress: &Path) -> anyhow::Result<()> {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default_hook(panic);
@@ -53,20 +53,20 @@ pub fn run(target: &Target, plan: &Plan, progress: &Path) -> anyhow::Result<()> 
 }
 
 /// The worker's current iteration, or `None` if it has not started one.
-pub fn iteration(progress: &Path) -> Option<u64> {
+pub(crate) fn iteration(progress: &Path) -> Option<u64> {
     let bytes = std::fs::read(progress).ok()?;
     Some(u64::from_le_bytes(*bytes.first_chunk::<NUMBER_BYTES>()?))
 }
 
 /// What a worker that has exited left behind: the input on which it failed, or the end of its line in the report.
-pub fn note(progress: &Path) -> String {
+pub(crate) fn note(progress: &Path) -> String {
     let bytes = std::fs::read(progress).unwrap_or_default();
     let text = String::from_utf8_lossy(bytes.get(NUMBER_BYTES..).unwrap_or_default());
     text.lines().next().unwrap_or_default().to_owned()
 }
 
 /// The worker's resident memory, assuming 4 KiB pages.
-pub fn memory_bytes(pid: u32) -> u64 {
+pub(crate) fn memory_bytes(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap_or_default();
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
     pages.unwrap_or(0) * 4096

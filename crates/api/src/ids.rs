@@ -70,9 +70,9 @@ pub struct Revision {
 
 impl Revision {
     /// The length of a put's database key: big-endian `main`, `_`, big-endian `sub`.
-    pub const KEY_LEN: usize = 17;
+    pub(crate) const KEY_LEN: usize = 17;
     /// The length of a tombstone's database key: a put's key followed by `t`.
-    pub const TOMBSTONE_LEN: usize = 18;
+    pub(crate) const TOMBSTONE_LEN: usize = 18;
 
     pub const fn new(main: i64, sub: i64) -> Revision {
         Revision { main, sub }

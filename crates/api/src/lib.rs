@@ -4,21 +4,23 @@
 //! are [`bytes::Bytes`], so that decoding a request copies nothing.
 
 mod body;
-pub mod canonical;
-pub mod error;
-pub mod ids;
+mod canonical;
+mod error;
+mod ids;
 pub mod limits;
-pub mod methods;
-pub mod nested;
+mod methods;
+mod nested;
 pub mod quotas;
 pub mod raft_logger;
 pub mod release;
 pub mod wire;
 
 pub use body::Body;
+pub use canonical::Layout;
 pub use error::{Code, Error, Status};
 pub use ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
-pub use nested::Nested;
+pub use methods::{METHODS, Method, MethodEntry, Shape};
+pub use nested::{Nested, check_depth, with_enough_stack};
 
 /// What `/version`, `Status` and the logs report.
 pub const SERVER_VERSION: &str = "3.7.4";

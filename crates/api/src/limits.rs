@@ -8,8 +8,6 @@ pub const GRPC_OVERHEAD_BYTES: u64 = 512 * 1024;
 pub const MAX_TXN_OPS: u32 = 128;
 /// The default database size at which puts are rejected (`--quota-backend-bytes`).
 pub const QUOTA_BACKEND_BYTES: i64 = 2 * 1024 * 1024 * 1024;
-/// A larger quota logs a warning at startup.
-pub const MAX_QUOTA_BYTES: i64 = 8 * 1024 * 1024 * 1024;
 /// The maximum lease TTL, in seconds.
 pub const MAX_LEASE_TTL: i64 = 9_000_000_000;
 /// Database bytes per message of a Snapshot stream.

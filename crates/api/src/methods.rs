@@ -80,27 +80,27 @@ impl Shape {
 
 /// One row of [`METHODS`].
 #[derive(Clone, Copy, Debug)]
-pub struct Entry {
+pub struct MethodEntry {
     pub service: &'static str,
     pub name: &'static str,
     pub method: Method,
     pub shape: Shape,
 }
 
-impl Entry {
+impl MethodEntry {
     /// Whether its metrics are exported as zero before its first call. etcd omits the services that it registers late.
     pub fn counted_from_start(&self) -> bool {
         self.service != ELECTION && self.service != LOCK && !self.is_own()
     }
 
     /// Whether it is a Quorate extension, which etcd lacks.
-    pub fn is_own(&self) -> bool {
+    pub(crate) fn is_own(&self) -> bool {
         self.service.starts_with("quorate.")
     }
 }
 
-const fn unary(service: &'static str, name: &'static str, method: Method) -> Entry {
-    Entry {
+const fn unary(service: &'static str, name: &'static str, method: Method) -> MethodEntry {
+    MethodEntry {
         service,
         name,
         method,
@@ -108,8 +108,8 @@ const fn unary(service: &'static str, name: &'static str, method: Method) -> Ent
     }
 }
 
-const fn server(service: &'static str, name: &'static str, method: Method) -> Entry {
-    Entry {
+const fn server(service: &'static str, name: &'static str, method: Method) -> MethodEntry {
+    MethodEntry {
         service,
         name,
         method,
@@ -117,8 +117,8 @@ const fn server(service: &'static str, name: &'static str, method: Method) -> En
     }
 }
 
-const fn bidi(service: &'static str, name: &'static str, method: Method) -> Entry {
-    Entry {
+const fn bidi(service: &'static str, name: &'static str, method: Method) -> MethodEntry {
+    MethodEntry {
         service,
         name,
         method,
@@ -139,7 +139,7 @@ const BACKUP: &str = "quorate.v1.Backup";
 const DIAGNOSTICS: &str = "quorate.v1.Diagnostics";
 
 /// All methods. A method's index here is its number.
-pub const METHODS: &[Entry] = &[
+pub const METHODS: &[MethodEntry] = &[
     // The most frequent methods come first, because the lookup is a linear search.
     unary(KV, "Range", Method::Range),
     unary(KV, "Put", Method::Put),

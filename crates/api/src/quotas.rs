@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const KEY: &str = "/quorate/quotas";
 /// The start of the error for a write beyond a quota.
 pub const REJECTED: &str = "etcdserver: prefix quota exceeded";
-pub const MAX_QUOTAS: usize = 10_000;
-pub const MAX_PREFIX_BYTES: usize = 1024;
+pub(crate) const MAX_QUOTAS: usize = 10_000;
+pub(crate) const MAX_PREFIX_BYTES: usize = 1024;
 const VERSION: u64 = 1;
 
 /// The limits of one prefix. At least one is set, and none is 0.

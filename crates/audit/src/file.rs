@@ -61,7 +61,7 @@ impl Drop for Output {
 }
 
 impl Output {
-    pub fn open(name: &str, rotation: Rotation) -> io::Result<Output> {
+    pub(crate) fn open(name: &str, rotation: Rotation) -> io::Result<Output> {
         let path = Some(PathBuf::from(name)).filter(|_| !["stdout", "-", "/dev/stdout"].contains(&name));
         let (file, is_torn) = match &path {
             Some(path) => open(path)?,
@@ -80,7 +80,7 @@ impl Output {
         })
     }
 
-    pub fn write(&mut self, lines: &[u8]) -> Result<(), WriteError> {
+    pub(crate) fn write(&mut self, lines: &[u8]) -> Result<(), WriteError> {
         let mut done = 0;
         while done < lines.len() {
             if let Err(cause) = self.write_some(lines, &mut done) {

@@ -14,7 +14,7 @@ pub(crate) const MAX_TEXT_BYTES: usize = 4096;
 pub(crate) struct Fields(pub Vec<u8>);
 
 impl Fields {
-    pub fn raw(&mut self, text: &str) -> &mut Fields {
+    pub(crate) fn raw(&mut self, text: &str) -> &mut Fields {
         self.0.extend_from_slice(text.as_bytes());
         self
     }
@@ -23,24 +23,24 @@ impl Fields {
         self.raw("\"").raw(name).raw("\":")
     }
 
-    pub fn number(&mut self, name: &str, value: impl Display) -> &mut Fields {
+    pub(crate) fn number(&mut self, name: &str, value: impl Display) -> &mut Fields {
         let _ = write!(self.name(name).0, "{value},");
         self
     }
 
     /// For text that needs no escapes.
-    pub fn plain(&mut self, name: &str, value: impl Display) -> &mut Fields {
+    pub(crate) fn plain(&mut self, name: &str, value: impl Display) -> &mut Fields {
         let _ = write!(self.name(name).0, "\"{value}\",");
         self
     }
 
     /// IDs are hexadecimal, as etcdctl prints them.
-    pub fn id(&mut self, name: &str, id: u64) -> &mut Fields {
+    pub(crate) fn id(&mut self, name: &str, id: u64) -> &mut Fields {
         self.plain(name, format_args!("{id:x}"))
     }
 
     /// Adds `NAME_length` if the text is truncated, and `NAME_base64` if it is not UTF-8.
-    pub fn text(&mut self, name: &str, value: impl AsRef<[u8]>) -> &mut Fields {
+    pub(crate) fn text(&mut self, name: &str, value: impl AsRef<[u8]>) -> &mut Fields {
         let value = value.as_ref();
         let kept = &value[..value.len().min(MAX_TEXT_BYTES)];
         self.name(name).raw("\"");
@@ -72,12 +72,12 @@ impl Fields {
         };
     }
 
-    pub fn open_array(&mut self, name: &str) -> &mut Fields {
+    pub(crate) fn open_array(&mut self, name: &str) -> &mut Fields {
         self.name(name).raw("[")
     }
 
     /// Ends an object or an array with this text.
-    pub fn close(&mut self, end: &str) -> &mut Fields {
+    pub(crate) fn close(&mut self, end: &str) -> &mut Fields {
         self.0.pop_if(|last| *last == b',');
         self.raw(end)
     }

@@ -31,22 +31,22 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    pub fn insert(&mut self, id: u64, tracked: Tracked) {
+    pub(crate) fn insert(&mut self, id: u64, tracked: Tracked) {
         self.calls.insert(id, tracked);
     }
 
-    pub fn remove(&mut self, id: u64) -> Option<Tracked> {
+    pub(crate) fn remove(&mut self, id: u64) -> Option<Tracked> {
         self.calls.remove(&id)
     }
 
     /// `None` if the call is recorded already.
-    pub fn abandon(&mut self, id: u64) -> Option<Tracked> {
+    pub(crate) fn abandon(&mut self, id: u64) -> Option<Tracked> {
         let tracked = self.calls.get_mut(&id)?;
         tracked.is_abandoned = true;
         Some(tracked.clone())
     }
 
-    pub fn remember(&mut self, id: u64) {
+    pub(crate) fn remember(&mut self, id: u64) {
         self.remembered.push_back(id);
         if self.remembered.len() > MAX_REMEMBERED {
             self.remembered.pop_front().and_then(|oldest| self.calls.remove(&oldest));
@@ -54,14 +54,14 @@ impl Pending {
     }
 
     /// Returns the records that no longer fit.
-    pub fn hold(&mut self, id: u64, record: Vec<u8>, due: Duration) -> Vec<Vec<u8>> {
+    pub(crate) fn hold(&mut self, id: u64, record: Vec<u8>, due: Duration) -> Vec<Vec<u8>> {
         self.held_bytes += record.len();
         self.held.push_back((due, id, record));
         self.take_due(Duration::ZERO)
     }
 
     /// The held records that are due, except those whose entries were applied meanwhile.
-    pub fn take_due(&mut self, now: Duration) -> Vec<Vec<u8>> {
+    pub(crate) fn take_due(&mut self, now: Duration) -> Vec<Vec<u8>> {
         let mut records = Vec::new();
         while let Some((_, id, record)) =
             self.held.pop_front_if(|(due, ..)| *due <= now || self.held_bytes > MAX_HELD_BYTES)

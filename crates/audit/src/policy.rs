@@ -1,11 +1,11 @@
 //! Which calls are recorded. Denied and administrative calls always are.
 
-use api::methods::Method;
+use api::Method;
 use api::pb::etcdserverpb::AlarmRequest;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use bytes::Bytes;
-use member::request::{Body, Request};
-use mvcc::index::{KeyRange, Until};
+use member::{Body, Request};
+use mvcc::{KeyRange, Until};
 use prost::Message as _;
 
 /// Each includes those before it.

@@ -55,7 +55,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub fn start(
+    pub(crate) fn start(
         member: MemberId,
         write: impl FnMut(&[u8]) -> Result<(), WriteError> + Send + 'static,
     ) -> io::Result<Queue> {
@@ -75,7 +75,7 @@ impl Queue {
     }
 
     /// Each line of a long record gets a sequence number of its own.
-    pub fn push(&self, record: &[u8]) {
+    pub(crate) fn push(&self, record: &[u8]) {
         let state = &mut *self.shared.state.lock();
         let is_full = state.lines.len() >= QUEUE_BYTES;
         for line in record.split_inclusive(|byte| *byte == b'\n') {
@@ -95,11 +95,11 @@ impl Queue {
         }
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.shared.state.lock().counts
     }
 
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         let Some(thread) = self.thread.lock().take() else { return };
         let mut state = self.shared.state.lock();
         state.is_closed = true;

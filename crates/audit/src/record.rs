@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 
-use api::methods::Method;
-use api::{Code, Error, Status};
-use member::apply::Response;
+use api::{Code, Error, Method, Status};
+use member::Response;
 
 use crate::json::Fields;
 use crate::subject::{Subject, without_credentials};
@@ -36,7 +35,7 @@ pub(crate) struct Outcome<'e> {
 }
 
 impl<'e> Outcome<'e> {
-    pub fn of_applied(result: &'e Result<Response, Status>, revision: Option<i64>) -> Outcome<'e> {
+    pub(crate) fn of_applied(result: &'e Result<Response, Status>, revision: Option<i64>) -> Outcome<'e> {
         Outcome {
             error: result.as_ref().err(),
             is_unknown: false,
@@ -45,7 +44,7 @@ impl<'e> Outcome<'e> {
     }
 
     /// The outcome of a call that submitted an entry, and ended before the entry was applied here.
-    pub fn of_unapplied(error: &'e Status) -> Outcome<'e> {
+    pub(crate) fn of_unapplied(error: &'e Status) -> Outcome<'e> {
         let is_rejection =
             error.unprocessed || error.is(Error::RequestTooManyRequests) || error.is(Error::LeaderChanged);
         Outcome {
@@ -56,7 +55,7 @@ impl<'e> Outcome<'e> {
     }
 
     /// The outcome of a call without an entry of its own.
-    pub fn of_call(method: Method, error: Option<&'e Status>) -> Outcome<'e> {
+    pub(crate) fn of_call(method: Method, error: Option<&'e Status>) -> Outcome<'e> {
         use Method::*;
         let outlives_caller = matches!(method, MemberPromote | MoveLeader | Downgrade | Defragment | BackupSnapshot);
         let is_interrupted =
@@ -68,7 +67,7 @@ impl<'e> Outcome<'e> {
         }
     }
 
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.is_unknown
     }
 
@@ -93,7 +92,7 @@ pub(crate) struct Record<'r> {
 
 impl Record<'_> {
     /// The line after the fields that the queue adds. A long list of operations takes several, which repeat the rest.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let (identity, subject) = (self.identity, self.subject);
         let mut line = Fields(Vec::with_capacity(256 + subject.details.0.len()));
         line.text("user", &identity.user).text("certificate", &identity.certificate);

@@ -2,15 +2,14 @@
 
 use std::collections::HashSet;
 
-use api::methods::{Entry, Method};
 use api::pb::authpb::permission;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use api::pb::etcdserverpb::response_op::Response as OpResponse;
 use api::pb::etcdserverpb::watch_request::RequestUnion;
+use api::{Method, MethodEntry};
 use bytes::Bytes;
-use member::apply::Response;
-use member::request::{AuthRequest, Body, Operation, Request};
+use member::{AuthRequest, Body, Operation, Request, Response};
 use prost::Message;
 
 use crate::json::Fields;
@@ -29,7 +28,7 @@ pub(crate) struct Subject {
     pub comparisons: Vec<Fields>,
 }
 
-pub(crate) fn op(entry: &'static Entry) -> &'static str {
+pub(crate) fn op(entry: &'static MethodEntry) -> &'static str {
     match entry.method {
         Method::BackupStatus => "BackupStatus",
         Method::BackupSnapshot => "BackupSnapshot",
@@ -49,7 +48,7 @@ pub fn key_request(method: Method, message: &Bytes) -> Option<Request> {
         Method::Range | Method::RangeStream => Body::Range,
         Method::Put => Body::Put,
         Method::DeleteRange => Body::DeleteRange,
-        Method::Txn => api::nested::check_depth(message).ok().map(|()| Body::Txn)?,
+        Method::Txn => api::check_depth(message).ok().map(|()| Body::Txn)?,
         Method::LeaseGrant => Body::LeaseGrant,
         Method::LeaseRevoke => Body::LeaseRevoke,
         Method::Watch => {
@@ -85,7 +84,7 @@ fn read<M: Message + prost::Name + Default>(message: &Bytes) -> M {
 impl Subject {
     /// Describes a call without an applied entry. A transaction lists all of its branches, unless it is known which one
     /// ran.
-    pub fn of_call(method: Method, message: &Bytes, succeeded: Option<bool>) -> Subject {
+    pub(crate) fn of_call(method: Method, message: &Bytes, succeeded: Option<bool>) -> Subject {
         let mut subject = Subject::default();
         match (key_request(method, message), succeeded) {
             (Some(Request::Txn(txn)), Some(succeeded)) => {
@@ -106,7 +105,7 @@ impl Subject {
         subject
     }
 
-    pub fn of_applied(request: &Request, response: Option<&Response>, revoked_keys: &[Bytes]) -> Subject {
+    pub(crate) fn of_applied(request: &Request, response: Option<&Response>, revoked_keys: &[Bytes]) -> Subject {
         let mut subject = Subject::default();
         match (request, response) {
             (Request::Range(range), _) => {

@@ -53,7 +53,7 @@ impl Bucket {
     }
 
     /// The bucket with this name, if it is a known one.
-    pub fn from_name(name: &[u8]) -> Option<Bucket> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Bucket> {
         Bucket::ALL.into_iter().find(|b| b.name() == name)
     }
 }

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use world::fail;
 
 use crate::checksums::{Checks, Entry, Position, RewritePolicy, Sums, small_sum};
+use crate::handle::{Shared, Slot};
 use crate::pending::{Epoch, EpochView};
 use crate::removal::free_unread;
-use crate::{BackendError, Bucket, ReadView, Shared, Slot, Stage, schema};
+use crate::schema;
+use crate::{BackendError, Bucket, ReadView, Stage};
 
 /// The page fill factor of the `key` bucket. It is high because new keys are always appended.
 const KEY_FILL: f32 = 0.9;
@@ -129,7 +131,7 @@ impl Committer {
     }
 
     /// What the next [`Committer::reclaim`] reads, for another thread to load first.
-    pub fn reclaim_reads(&self, max_pages: usize) -> bolt::reclaim::reads::ReclaimReads {
+    pub fn reclaim_reads(&self, max_pages: usize) -> bolt::ReclaimReads {
         let shared = self.slot.load();
         shared.db.reclaim_reads(step_pages(&shared.db, max_pages))
     }

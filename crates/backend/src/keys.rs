@@ -49,7 +49,7 @@ impl<'v> KeyReader<'v> {
     }
 
     /// Whether a lookup finds this revision in the file, intact or not, so that a commit can delete it.
-    pub fn is_stored(&self, key: RevisionKey) -> bool {
+    pub(crate) fn is_stored(&self, key: RevisionKey) -> bool {
         matches!(key.with_bytes(|bytes| self.bucket.get(bytes)), Ok(Some(_)))
     }
 
@@ -126,7 +126,7 @@ impl<'v> KeyReader<'v> {
     ///
     /// # Panics
     /// If the view has uncommitted changes.
-    pub fn entries(self) -> Result<Entries<'v>, BackendError> {
+    pub(crate) fn entries(self) -> Result<Entries<'v>, BackendError> {
         let pending = self.view.pending().any(|p| p.end.operations > 0);
         assert!(!pending, "startup scan of a database with uncommitted changes");
         Ok(Entries {
@@ -230,7 +230,7 @@ impl<'v> AscendingReader<'v> {
 }
 
 /// The records of the `key` bucket in order, borrowed from the file.
-pub struct Entries<'v> {
+pub(crate) struct Entries<'v> {
     cursor: bolt::Cursor<'v>,
     started: bool,
 }

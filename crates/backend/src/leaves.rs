@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bolt::leaves::{Leaves, Place, leaf_bytes};
+use bolt::{Leaves, Place, leaf_bytes};
 
 use crate::checksums::{Checks, Entry, Position};
 use crate::{KeyReader, RevisionKey};
@@ -21,7 +21,7 @@ pub(crate) struct Leaf {
 
 impl Leaf {
     /// `None` if the branch does not name a revision that the table has.
-    pub fn at(place: &Place<'_>, checks: &Checks) -> Option<Leaf> {
+    pub(crate) fn at(place: &Place<'_>, checks: &Checks) -> Option<Leaf> {
         let first = match place.from {
             Some(key) => RevisionKey::parse(key)?,
             None => checks.sums.table.entries().next()?.position.key(),
@@ -40,13 +40,13 @@ impl Leaf {
         })
     }
 
-    pub fn entries<'c>(&self, checks: &'c Checks) -> impl Iterator<Item = &'c Entry> + use<'c> {
+    pub(crate) fn entries<'c>(&self, checks: &'c Checks) -> impl Iterator<Item = &'c Entry> + use<'c> {
         let until = self.until.map(Position::of);
         let entries = checks.sums.table.from(Position::of(self.first));
         entries.take_while(move |entry| until.is_none_or(|until| entry.position < until))
     }
 
-    pub fn covers(&self, key: RevisionKey) -> bool {
+    pub(crate) fn covers(&self, key: RevisionKey) -> bool {
         self.first <= key && self.until.is_none_or(|until| key < until)
     }
 }
@@ -61,7 +61,7 @@ pub(crate) struct Fetcher<'v> {
 
 impl<'v> Fetcher<'v> {
     /// `None` without checksums, and for an inline or corrupt bucket.
-    pub fn new(keys: KeyReader<'v>) -> Option<Fetcher<'v>> {
+    pub(crate) fn new(keys: KeyReader<'v>) -> Option<Fetcher<'v>> {
         Some(Fetcher {
             checks: keys.view.checks()?,
             leaves: keys.bucket.leaves()?,
@@ -71,18 +71,18 @@ impl<'v> Fetcher<'v> {
     }
 
     /// The leaf that has or would have this revision, and its pages.
-    pub fn find(&self, key: RevisionKey) -> Option<(Leaf, Range<u64>)> {
+    pub(crate) fn find(&self, key: RevisionKey) -> Option<(Leaf, Range<u64>)> {
         let place = key.with_bytes(|key| self.leaves.find(key))?;
         let leaf = Leaf::at(&place, self.checks)?;
         let pages = self.leaves.pages(&place, leaf.bytes);
         Some((leaf, pages))
     }
 
-    pub fn is_cold(&self, pages: &Range<u64>) -> bool {
+    pub(crate) fn is_cold(&self, pages: &Range<u64>) -> bool {
         !self.leaves.is_warm(pages.clone())
     }
 
-    pub fn add(&mut self, pages: Range<u64>) {
+    pub(crate) fn add(&mut self, pages: Range<u64>) {
         if !self.is_cold(&pages) || self.requests.iter().any(|known| known.contains(&pages.start)) {
             return;
         }
@@ -92,13 +92,13 @@ impl<'v> Fetcher<'v> {
         }
     }
 
-    pub fn has_reached(&self, requests: usize) -> bool {
+    pub(crate) fn has_reached(&self, requests: usize) -> bool {
         let pages: u64 = self.requests.iter().map(|pages| pages.end - pages.start).sum();
         self.requests.len() >= requests || pages * self.page_size >= requests as u64 * GROUP_BYTES_PER_REQUEST
     }
 
     /// Starts the reads, and does not wait for them.
-    pub fn start(self) {
+    pub(crate) fn start(self) {
         self.requests.into_iter().for_each(|pages| self.leaves.fetch(pages));
     }
 }

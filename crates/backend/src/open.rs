@@ -5,7 +5,9 @@ use std::path::Path;
 use bolt::{Db, Verify};
 
 use crate::checksums::{Checksums, Startup};
-use crate::{BackendError, Bucket, RevisionKey, Shared, schema};
+use crate::handle::Shared;
+use crate::schema;
+use crate::{BackendError, Bucket, RevisionKey};
 
 /// The options of [`crate::Backend::open`].
 #[derive(Clone, Debug)]

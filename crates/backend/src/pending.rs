@@ -43,7 +43,7 @@ pub(crate) struct Epoch {
 
 impl Epoch {
     /// Appends a batch and publishes it. The caller must hold the appender's lock.
-    pub fn append(&self, batch: Batch) -> Watermark {
+    pub(crate) fn append(&self, batch: Batch) -> Watermark {
         let mut end = self.end();
         end.operations += batch.operations();
         end.bytes += batch.bytes();
@@ -67,7 +67,7 @@ impl Epoch {
     }
 
     /// Where the newest published batch ends.
-    pub fn end(&self) -> Watermark {
+    pub(crate) fn end(&self) -> Watermark {
         match self.published.load(Ordering::Acquire) {
             0 => Watermark::default(),
             n => *self.ends.get(n - 1).expect("published batches exist"),
@@ -75,7 +75,7 @@ impl Epoch {
     }
 
     /// The number of batches, including those without changes.
-    pub fn batches(&self) -> usize {
+    pub(crate) fn batches(&self) -> usize {
         self.published.load(Ordering::Acquire)
     }
 }
@@ -94,7 +94,7 @@ impl EpochView {
     }
 
     /// The puts to the `key` bucket whose key is at least `from`.
-    pub fn puts_from(&self, from: RevisionKey) -> impl Iterator<Item = &RevisionPut> {
+    pub(crate) fn puts_from(&self, from: RevisionKey) -> impl Iterator<Item = &RevisionPut> {
         let (mut low, mut high) = (0, self.end.puts);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -107,12 +107,12 @@ impl EpochView {
         (low..self.end.puts).map(|at| self.put(at))
     }
 
-    pub fn puts(&self) -> impl Iterator<Item = &RevisionPut> {
+    pub(crate) fn puts(&self) -> impl Iterator<Item = &RevisionPut> {
         (0..self.end.puts).map(|at| self.put(at))
     }
 
     /// The value put under a revision, even if it was deleted since.
-    pub fn find(&self, key: RevisionKey) -> Option<&Bytes> {
+    pub(crate) fn find(&self, key: RevisionKey) -> Option<&Bytes> {
         if self.end.puts == 0 || key < self.put(0).key {
             return None;
         }
@@ -120,16 +120,16 @@ impl EpochView {
     }
 
     /// The slices of deletes from the `key` bucket, oldest first.
-    pub fn deletes(&self) -> impl Iterator<Item = &[RevisionKey]> {
+    pub(crate) fn deletes(&self) -> impl Iterator<Item = &[RevisionKey]> {
         (0..self.end.deletes).map(|at| self.epoch.deletes.get(at).expect("published deletes exist").0.as_slice())
     }
 
-    pub fn unread_leaves(&self) -> impl Iterator<Item = &ProvenLeaf> {
+    pub(crate) fn unread_leaves(&self) -> impl Iterator<Item = &ProvenLeaf> {
         (0..self.end.deletes).flat_map(|at| &self.epoch.deletes[at].1)
     }
 
     /// Whether one of these batches deletes the revision.
-    pub fn deleted(&self, key: RevisionKey) -> bool {
+    pub(crate) fn deleted(&self, key: RevisionKey) -> bool {
         self.deletes().any(|slice| {
             // Check the bounds first: most lookups are for revisions far from any compaction.
             slice.first().is_some_and(|f| *f <= key)
@@ -139,13 +139,13 @@ impl EpochView {
     }
 
     /// Changes of the small buckets, oldest first.
-    pub fn small(&self) -> impl DoubleEndedIterator<Item = &SmallOp> {
+    pub(crate) fn small(&self) -> impl DoubleEndedIterator<Item = &SmallOp> {
         (0..self.end.small).map(|at| self.epoch.small.get(at).expect("published changes exist"))
     }
 
     /// The newest change of a key, which is `Some(None)` for a delete. The consistent index and its term are not among
     /// the changes, but in [`Watermark::applied`].
-    pub fn find_small(&self, bucket: Bucket, key: &[u8]) -> Option<Option<&Bytes>> {
+    pub(crate) fn find_small(&self, bucket: Bucket, key: &[u8]) -> Option<Option<&Bytes>> {
         let op = self.small().rev().find(|op| op.bucket == bucket && op.key == key)?;
         Some(op.value.as_ref())
     }

@@ -6,9 +6,7 @@
 use std::collections::HashMap;
 
 use api::Revision;
-use bolt::leaves::leaf_bytes;
-use bolt::survey::{Survey, certain_len};
-use bolt::{BucketId, WriteTx};
+use bolt::{BucketId, Survey, WriteTx, certain_len, leaf_bytes};
 
 use crate::checksums::Position;
 use crate::leaves::{Fetcher, Leaf};

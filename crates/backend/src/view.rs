@@ -14,7 +14,7 @@ use crate::schema;
 use crate::{BackendError, Bucket, KeyReader, RevisionKey};
 
 /// Called with a key and its value; `Break` ends the scan.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// The state that the committer publishes. It is replaced atomically when an epoch is sealed, and again when that is
 /// committed.
@@ -322,7 +322,7 @@ impl ReadView {
 
     /// Reads the same image from byte offset `at`, for callers that consume it at their own pace.
     pub fn read_image(&self, at: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let is_io_error = |result: &std::io::Result<()>| result.as_ref().is_err_and(world::disk::is_io_error);
+        let is_io_error = |result: &std::io::Result<()>| result.as_ref().is_err_and(world::is_io_error);
         let mut result = self.state.base.read_image(at, out);
         if is_io_error(&result) {
             result = self.state.base.read_image(at, out);

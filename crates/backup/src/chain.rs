@@ -1,8 +1,6 @@
 //! Format 1: the objects of one chain (format 1's term for a history), and the indexes that they can restore.
 
-use std::io;
-
-use crate::target::{Item, Target};
+use crate::target::Item;
 use crate::{ChainName, LogName, SnapshotName};
 
 /// The listing of a chain's directory.
@@ -27,24 +25,6 @@ pub struct Hole {
 }
 
 impl Chain {
-    /// The chains of a target, sorted by cluster ID and start time.
-    ///
-    /// # Errors
-    /// Listing the target failed.
-    pub fn names(target: &Target) -> io::Result<Vec<ChainName>> {
-        let mut names: Vec<ChainName> = target.dirs()?.iter().filter_map(|name| ChainName::parse(name)).collect();
-        names.sort_unstable();
-        Ok(names)
-    }
-
-    /// Lists a chain.
-    ///
-    /// # Errors
-    /// Listing the target failed.
-    pub fn list(target: &Target, name: ChainName) -> io::Result<Chain> {
-        Ok(Chain::of(name, &target.list(&name.to_string(), "")?))
-    }
-
     pub fn of(name: ChainName, items: &[Item]) -> Chain {
         let mut chain = Chain {
             name,
@@ -69,7 +49,7 @@ impl Chain {
     }
 
     /// The fewest segments that hold the entries after `from`, up to the first gap.
-    pub fn path(&self, from: u64) -> Vec<LogName> {
+    pub(crate) fn path(&self, from: u64) -> Vec<LogName> {
         let path = crate::history::cover(&self.logs, from, |log| (log.first, log.last));
         path.into_iter().copied().collect()
     }

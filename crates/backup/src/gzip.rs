@@ -12,10 +12,10 @@ const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
 const SAMPLE_BYTES: usize = 16 << 10;
 
 /// Only heavy writes yield a body of this size. A thread gets at least this much.
-pub const HEAVY_BYTES: usize = 4 << 20;
+pub(crate) const HEAVY_BYTES: usize = 4 << 20;
 
 /// `None` if compression saves nothing, as with values that Kubernetes has encrypted.
-pub fn compress(body: &[u8], threads: usize) -> Option<Vec<u8>> {
+pub(crate) fn compress(body: &[u8], threads: usize) -> Option<Vec<u8>> {
     // Such a body is the slowest to compress, and would limit the backup's rate.
     if body.len() > 16 * SAMPLE_BYTES {
         let samples = body.chunks(body.len().div_ceil(4)).map(|part| &part[..SAMPLE_BYTES]);

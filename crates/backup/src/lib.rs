@@ -12,25 +12,32 @@
 //! | `target` | file systems and object stores |
 //! | `name`, `segment_v1`, `chain` | format 1, which members no longer write |
 
-pub mod chain;
+mod chain;
 mod gzip;
-pub mod history;
-pub mod marks;
-pub mod name;
-pub mod object;
-pub mod seal;
-pub mod segment;
-pub mod segment_v1;
-pub mod snapshot;
-pub mod state;
-pub mod target;
-pub mod uploader;
+mod history;
+mod marks;
+mod name;
+mod object;
+mod seal;
+mod segment;
+mod segment_v1;
+mod snapshot;
+mod state;
+mod target;
+mod uploader;
 
 pub use chain::Chain;
 pub use history::History;
-pub use name::{ChainName, LogName, Moment, SnapshotName};
-pub use object::HistoryName;
+pub use marks::{MARK_RESOLUTION, Mark, Match, append_mark, find_mark};
+pub use name::{ChainName, LogName, Moment, SnapshotName, format_millis};
+pub use object::{FORMAT, HistoryName, Link, Meta, Point, Relation, SegmentFormat, SegmentObject, SnapshotObject};
 pub use seal::Recipients;
-pub use segment_v1::{Damage, SegmentV1};
-pub use snapshot::SnapshotError;
-pub use target::Target;
+pub use segment::{Segment, is_request, short_hash};
+pub use segment_v1::{Draft, SegmentV1};
+pub use snapshot::{SnapshotError, SnapshotWriter, read_snapshot};
+pub use state::{Bookmark, State};
+pub use target::{ENCRYPTED, Item, Store, Target, Upload, redact, with_identity};
+pub use uploader::{
+    Effect, Event, Lane, Log, LogError, Observation, Position, Request, Response, Settings, Severity, Status,
+    TargetRequest, Timing, Uploader, uploader_rank,
+};

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A restore to a time may miss writes acknowledged up to this many milliseconds before it.
-pub const RESOLUTION: u64 = 2000;
+pub const MARK_RESOLUTION: u64 = 2000;
 
 /// The entries after the previous mark, through `index`, were applied by `time`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,26 +51,26 @@ impl Mark {
     }
 
     /// Every wall clock reading in it.
-    pub fn times(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn times(&self) -> impl Iterator<Item = u64> {
         self.steps.iter().flat_map(|(from, to)| [*from, *to]).chain([self.time])
     }
 }
 
 /// Appends the next segment's marks. Another uploader may have written it, with another clock: where the two
 /// disagree, the time between their marks is treated as a clock step, so that it matches no request.
-pub fn append(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
+pub fn append_mark(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
     let Some(last) = marks.last() else { return marks.extend(next) };
     let known = next.partition_point(|mark| mark.index <= last.index);
     let own_previous = next.drain(..known).next_back();
     match (own_previous, next.first_mut()) {
         (Some(previous), Some(first)) if previous.index == last.index => {
-            let step = (previous.time.abs_diff(last.time) > RESOLUTION).then_some((last.time, previous.time));
+            let step = (previous.time.abs_diff(last.time) > MARK_RESOLUTION).then_some((last.time, previous.time));
             first.steps.splice(..0, step);
         }
         // `first` also covers the entry at `last`, so both clocks have dated that entry.
         (Some(_), Some(first)) => {
             let window = first.window.unwrap_or(u64::MAX);
-            let earliest = first.time.saturating_sub(window).saturating_sub(RESOLUTION);
+            let earliest = first.time.saturating_sub(window).saturating_sub(MARK_RESOLUTION);
             if !first.steps.is_empty() || last.time < earliest {
                 first.steps = vec![(last.time, first.time)];
             }
@@ -86,13 +86,13 @@ pub struct Match {
     pub before: Mark,
     /// `None` at the end of a history.
     pub after: Option<Mark>,
-    /// Whether `before` is the state at that time, within [`RESOLUTION`].
+    /// Whether `before` is the state at that time, within [`MARK_RESOLUTION`].
     pub is_certain: bool,
 }
 
 /// Finds each interval between consecutive marks in which the clock showed `time`. There are several if the clock was
 /// set back.
-pub fn find(marks: &[Mark], time: u64) -> Vec<Match> {
+pub fn find_mark(marks: &[Mark], time: u64) -> Vec<Match> {
     let mut matches = Vec::new();
     let mut start = marks.first().map_or(0, |mark| mark.time);
     for (before, after) in marks.iter().zip(marks.iter().skip(1)) {
@@ -103,7 +103,7 @@ pub fn find(marks: &[Mark], time: u64) -> Vec<Match> {
         }
         spans.push(start..after.time);
         // Clocks of two uploaders differ slightly. That is not a clock that was set back.
-        let is_skew = after.time < start && start - after.time <= RESOLUTION;
+        let is_skew = after.time < start && start - after.time <= MARK_RESOLUTION;
         start = if is_skew { start } else { after.time };
         let Some(at) = spans.iter().rposition(|span| span.contains(&time)) else {
             continue;
@@ -113,7 +113,7 @@ pub fn find(marks: &[Mark], time: u64) -> Vec<Match> {
         matches.push(Match {
             before: before.clone(),
             after: Some(after.clone()),
-            is_certain: after.window.is_some_and(|window| window <= RESOLUTION.max(until_mark)),
+            is_certain: after.window.is_some_and(|window| window <= MARK_RESOLUTION.max(until_mark)),
         });
     }
     matches
@@ -129,7 +129,7 @@ mod tests {
     }
 
     fn found(marks: &[Mark], second: u64) -> Vec<(u64, bool)> {
-        let matches = find(marks, second * 1000);
+        let matches = find_mark(marks, second * 1000);
         matches.iter().map(|found| (found.before.index, found.is_certain)).collect()
     }
 
@@ -175,7 +175,7 @@ mod tests {
     fn the_time_between_two_uploaders_with_different_clocks_matches_nothing() {
         let joined = |previous: Mark, first: Mark| {
             let mut marks = vec![mark(10, Some(200), 5, &[])];
-            append(&mut marks, vec![previous, first]);
+            append_mark(&mut marks, vec![previous, first]);
             found(&marks, 50)
         };
         assert_eq!(joined(mark(10, None, 5, &[]), mark(100, Some(200), 6, &[])), [(5, true)]);
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn the_longest_window_does_not_overflow() {
         let mut marks = vec![mark(10, Some(200), 5, &[])];
-        append(&mut marks, vec![mark(90, None, 4, &[]), mark(100, Some(u64::MAX), 6, &[])]);
+        append_mark(&mut marks, vec![mark(90, None, 4, &[]), mark(100, Some(u64::MAX), 6, &[])]);
         assert_eq!(found(&marks, 50), [(5, false)]);
     }
 }

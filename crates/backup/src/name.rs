@@ -90,7 +90,7 @@ pub struct ChainName {
 }
 
 impl ChainName {
-    pub fn parse(name: &str) -> Option<ChainName> {
+    pub(crate) fn parse(name: &str) -> Option<ChainName> {
         let (cluster, begun) = name.split_once('-')?;
         Some(ChainName {
             cluster: hex(cluster)?,
@@ -114,7 +114,7 @@ pub struct SnapshotName {
 }
 
 impl SnapshotName {
-    pub fn parse(name: &str) -> Option<SnapshotName> {
+    pub(crate) fn parse(name: &str) -> Option<SnapshotName> {
         let mut parts = name.strip_prefix("snapshot-")?.strip_suffix(".db")?.split('-');
         let found = SnapshotName {
             index: index(parts.next()?)?,

@@ -183,7 +183,7 @@ pub(crate) enum Object {
 }
 
 impl Object {
-    pub fn parse(item: &Item) -> Option<Object> {
+    pub(crate) fn parse(item: &Item) -> Option<Object> {
         let name = item.name.strip_suffix(ENCRYPTED).unwrap_or(&item.name);
         let parts: Vec<&str> = name.split('-').collect();
         // Only segments and snapshots are ever encrypted.

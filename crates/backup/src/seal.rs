@@ -52,7 +52,7 @@ impl Recipients {
         Ok(recipients)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
@@ -98,12 +98,12 @@ pub(crate) struct Identities {
 }
 
 impl Identities {
-    pub fn new(files: Vec<String>) -> Identities {
+    pub(crate) fn new(files: Vec<String>) -> Identities {
         let text = OnceLock::new();
         Identities { files, text }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.files.is_empty()
     }
 
@@ -113,7 +113,7 @@ impl Identities {
     }
 
     /// Decrypts an object. Corruption is `InvalidData`; a missing or wrong key is `PermissionDenied`.
-    pub fn open(&self, path: &str, encrypted: Box<dyn Read + Send>) -> io::Result<Box<dyn Read + Send>> {
+    pub(crate) fn open(&self, path: &str, encrypted: Box<dyn Read + Send>) -> io::Result<Box<dyn Read + Send>> {
         let denied = |text: String| io::Error::new(ErrorKind::PermissionDenied, text);
         if self.is_empty() {
             return Err(denied(format!("{path} is encrypted: --identity=FILE names the key")));

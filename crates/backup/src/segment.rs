@@ -10,10 +10,11 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::gzip;
 use crate::marks::Mark;
 use crate::object::{Point, SegmentFormat, SegmentObject, Summary};
-use crate::segment_v1::{self, damage};
-use crate::{Damage, LogName, SegmentV1, gzip};
+use crate::segment_v1::{self, Damage, damage};
+use crate::{LogName, SegmentV1};
 
 const FIRST_LINE: &[u8] = b"quorate log 2\n";
 

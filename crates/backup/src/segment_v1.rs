@@ -18,7 +18,7 @@ const ANY_FORMAT: &[u8] = b"quorate log ";
 const CRC_BYTES: usize = 4;
 
 /// A wall clock time in milliseconds since 1970, and the index up to which entries were applied by then.
-pub type Mark = (u64, u64);
+pub(crate) type Mark = (u64, u64);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Header {
@@ -52,25 +52,6 @@ impl Draft {
         assert_eq!(index, self.last + 1, "entries are consecutive");
         self.last = index;
         encode(entry, &mut self.body);
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.last < self.first
-    }
-
-    /// The index of the first entry.
-    pub fn first(&self) -> u64 {
-        self.first
-    }
-
-    /// The index of the last entry.
-    pub fn last(&self) -> u64 {
-        self.last
-    }
-
-    /// The size of the encoded entries.
-    pub fn len(&self) -> usize {
-        self.body.len()
     }
 
     pub fn name(&self) -> LogName {
@@ -177,20 +158,6 @@ impl SegmentV1 {
             times: header.times,
         })
     }
-
-    /// The last index that was applied by `millis` (since 1970), or 0 if none was. For `None`, the segment's last
-    /// index.
-    pub fn last_until(&self, millis: Option<u64>) -> u64 {
-        let last = self.entries.last().and_then(|entry| entry.index).unwrap_or(0);
-        let Some(millis) = millis else { return last };
-        let marks = self.times.iter().filter(|(time, _)| *time <= millis);
-        marks.map(|(_, index)| *index).max().unwrap_or(0).min(last)
-    }
-
-    /// The time by which its last entry was applied.
-    pub fn end_time(&self) -> Option<u64> {
-        self.times.last().map(|(time, _)| *time)
-    }
 }
 
 pub(crate) fn entries(first: u64, last: u64, mut body: &[u8]) -> Result<Vec<Entry>, Damage> {
@@ -243,9 +210,7 @@ mod tests {
         let name = draft.name();
         let segment = SegmentV1::read(&name, &draft.to_bytes(5, vec![(1000, 7), (2000, 9)])).unwrap();
         assert_eq!((segment.cluster, segment.entries.len()), (5, 3));
-        let until = |millis| segment.last_until(Some(millis));
-        assert_eq!([until(999), until(1000), until(1999), until(2000)], [0, 7, 7, 9]);
-        assert_eq!(segment.last_until(None), 9);
+        assert_eq!(segment.times, [(1000, 7), (2000, 9)]);
         // The name does not depend on the times, which differ between members.
         assert_eq!(draft.clone().name(), name);
     }

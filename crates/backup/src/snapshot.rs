@@ -8,7 +8,7 @@ use crate::segment_v1::Damage;
 use crate::target::Upload;
 
 /// The length of the trailing hash.
-pub const HASH_BYTES: usize = 32;
+pub(crate) const HASH_BYTES: usize = 32;
 /// A database's size is a multiple of this, so the remainder is the hash.
 const SECTOR: u64 = 512;
 /// The size of one read.
@@ -34,7 +34,10 @@ impl From<io::Error> for SnapshotError {
 ///
 /// # Errors
 /// The snapshot is corrupt, or reading or `consume` failed.
-pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<u64, SnapshotError> {
+pub fn read_snapshot(
+    from: &mut dyn Read,
+    consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> Result<u64, SnapshotError> {
     let mut buffer = vec![0; CHUNK + HASH_BYTES];
     let (mut hash, mut image, mut held) = (Context::new(&SHA256), 0, 0);
     loop {
@@ -64,14 +67,14 @@ pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()
 }
 
 /// Writes a snapshot: the image, followed by its hash.
-pub struct Writer {
+pub struct SnapshotWriter {
     to: Box<dyn Upload>,
     hash: Context,
 }
 
-impl Writer {
-    pub fn new(to: Box<dyn Upload>) -> Writer {
-        Writer {
+impl SnapshotWriter {
+    pub fn new(to: Box<dyn Upload>) -> SnapshotWriter {
+        SnapshotWriter {
             to,
             hash: Context::new(&SHA256),
         }
@@ -104,7 +107,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let target = Target::open(&format!("file://{}", temp.path().display())).unwrap();
         let image: Vec<u8> = (0..CHUNK * 2 + 512).map(|at| (at % 251) as u8).collect();
-        let mut writer = Writer::new(target.write("a/snapshot", 0).unwrap());
+        let mut writer = SnapshotWriter::new(target.write("a/snapshot", 0).unwrap());
         image.chunks(100_000).for_each(|chunk| writer.write(chunk).unwrap());
         writer.finish().unwrap();
         let mut intact = Vec::new();
@@ -112,7 +115,7 @@ mod tests {
 
         let read_back = |bytes: &[u8]| {
             let mut taken = Vec::new();
-            let read = read(&mut &bytes[..], &mut |data| {
+            let read = read_snapshot(&mut &bytes[..], &mut |data| {
                 taken.extend_from_slice(data);
                 Ok(())
             });

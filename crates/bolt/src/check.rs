@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use crate::PageError;
+use crate::error::PageFault;
 use crate::freelist::read_stored;
 use crate::meta::{META_BYTES, NO_FREELIST};
 use crate::page::{Header, META};
 use crate::version::{Root, Version};
 use crate::walk::{PageSet, Visit, Walk, WalkControl};
-use crate::{PageError, PageFault};
 
 /// The result of a consistency check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub struct CheckReport {
 
 impl CheckReport {
     /// Bounds the report for a file that is corrupt throughout.
-    pub const MAX_FAULTS: usize = 10_000;
+    pub(crate) const MAX_FAULTS: usize = 10_000;
 
     pub fn is_clean(&self) -> bool {
         self.faults.is_empty()

@@ -20,7 +20,7 @@ pub(crate) struct ColdMap {
 
 impl ColdMap {
     /// The last commit of `db` on a new cold map, and that map.
-    pub fn over(db: &Db) -> (Arc<Version>, Arc<ColdMap>) {
+    pub(crate) fn over(db: &Db) -> (Arc<Version>, Arc<ColdMap>) {
         let warm = db.current();
         let cold = Arc::new(ColdMap {
             map: warm.map.clone(),
@@ -36,7 +36,7 @@ impl ColdMap {
     }
 
     /// Empties the cache, and returns the number of pages that it held.
-    pub fn evict(&self) -> usize {
+    pub(crate) fn evict(&self) -> usize {
         std::mem::take(&mut *self.prefetched.lock()).len() + std::mem::take(&mut *self.missed.lock()).len()
     }
 }

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::db::Writer;
+use crate::error::PageFault;
 use crate::freelist::{self, Packing, Run};
 use crate::meta::{Meta, NO_FREELIST};
 use crate::open::map_size;
@@ -15,7 +16,7 @@ use crate::spill::{Segment, Spill};
 use crate::tree::{Child, NodeId, Tree};
 use crate::version::Version;
 use crate::write::{CommitStats, OpenBucket, ROOT, WriteTx};
-use crate::{Announcement, CommitError, PageError, PageFault};
+use crate::{Announcement, CommitError, PageError};
 
 /// As in bbolt, a file above this size grows in steps of this size.
 const GROWTH_BYTES: u64 = 16 << 20;

@@ -115,14 +115,6 @@ impl<'t> Cursor<'t> {
         }
     }
 
-    /// Starts readahead at once. For a long scan that is made in short steps, each with its own cursor.
-    pub fn begin_read_ahead(&mut self) {
-        self.read_ahead_from = 0;
-        for (branch, index) in self.stack.iter().filter(|(node, _)| !node.is_leaf).rev().take(2) {
-            self.bucket.version.read_ahead(branch, *index, true);
-        }
-    }
-
     /// Whether the last returned element is a nested bucket.
     pub fn at_bucket(&self) -> bool {
         self.at_bucket

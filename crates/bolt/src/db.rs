@@ -146,14 +146,6 @@ impl Db {
         WriteTx::new(self, writer, base)
     }
 
-    /// Calls `announce` for each later commit, before any of its pages is written.
-    pub fn announce_commits(&self, mut announce: impl FnMut(Announcement) + Send + 'static) {
-        self.label_commits(move |commit| {
-            announce(commit);
-            Label::default()
-        });
-    }
-
     /// Makes an empty commit, so that both meta pages describe the current state. Call it after building a file in
     /// several commits: if the newer meta page is corrupted, the older one would otherwise expose an incomplete state.
     ///

@@ -40,16 +40,12 @@ impl PageError {
     }
 
     /// The page ID. Multiply by the page size for the file offset.
-    pub fn page(&self) -> u64 {
+    pub(crate) fn page(&self) -> u64 {
         self.0.page
     }
 
-    pub fn fault(&self) -> &PageFault {
+    pub(crate) fn fault(&self) -> &PageFault {
         &self.0.fault
-    }
-
-    pub fn path(&self) -> &std::path::Path {
-        &self.0.path
     }
 }
 

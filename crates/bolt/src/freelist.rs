@@ -10,9 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 
+use crate::PageError;
+use crate::error::PageFault;
 use crate::page::{FREELIST, HEADER, PageId, u64_at};
 use crate::version::Version;
-use crate::{PageError, PageFault};
 
 /// Commits wait for the search for a window, so it examines only this many of the lowest free runs.
 const MAX_WINDOW_RUNS: usize = 1 << 16;
@@ -26,14 +27,14 @@ pub(crate) struct Run {
 
 impl Run {
     /// No pages.
-    pub const NONE: Run = Run { start: 0, len: 0 };
+    pub(crate) const NONE: Run = Run { start: 0, len: 0 };
 
     /// The page after the last one.
-    pub fn end(&self) -> PageId {
+    pub(crate) fn end(&self) -> PageId {
         self.start + self.len
     }
 
-    pub fn overlaps(&self, other: Run) -> bool {
+    pub(crate) fn overlaps(&self, other: Run) -> bool {
         self.start < other.end() && other.start < self.end()
     }
 }
@@ -79,28 +80,28 @@ pub(crate) struct Freelist {
 impl Freelist {
     /// # Panics
     /// If the runs overlap.
-    pub fn from_runs(runs: impl Iterator<Item = Run>) -> Freelist {
+    pub(crate) fn from_runs(runs: impl Iterator<Item = Run>) -> Freelist {
         let mut list = Freelist::default();
         runs.for_each(|run| list.free_run(run));
         list
     }
 
     /// The number of pages available for allocation.
-    pub fn free_pages(&self) -> u64 {
+    pub(crate) fn free_pages(&self) -> u64 {
         self.free_pages
     }
 
     /// The number of pending pages that become free after the next commit.
-    pub fn meta_pinned_pages(&self) -> u64 {
+    pub(crate) fn meta_pinned_pages(&self) -> u64 {
         self.meta_pinned_pages
     }
 
-    pub fn pending_pages(&self) -> u64 {
+    pub(crate) fn pending_pages(&self) -> u64 {
         self.pending_pages.len() as u64
     }
 
     /// Pages below the high-water mark that are neither free nor pending.
-    pub fn live_pages(&self, mark: u64) -> u64 {
+    pub(crate) fn live_pages(&self, mark: u64) -> u64 {
         mark.saturating_sub(self.free_pages + self.pending_pages())
     }
 
@@ -108,7 +109,7 @@ impl Freelist {
     ///
     /// # Panics
     /// If one of its pages is already free, because that page could be allocated twice.
-    pub fn free_run(&mut self, run: Run) {
+    pub(crate) fn free_run(&mut self, run: Run) {
         let Run { mut start, mut len } = run;
         assert!(len > 0, "the page run is empty");
         self.free_pages += len;
@@ -142,7 +143,7 @@ impl Freelist {
     }
 
     /// Allocates an entire run: the smallest with `want` pages, or else the largest, if it has `need` pages.
-    pub fn take(&mut self, need: u64, want: u64) -> Option<Run> {
+    pub(crate) fn take(&mut self, need: u64, want: u64) -> Option<Run> {
         debug_assert!(need > 0 && need <= want);
         if let Some(end) = self.packed_end {
             let runs = |len| self.lowest_of_each_length(len, Run::NONE);
@@ -158,7 +159,7 @@ impl Freelist {
 
     /// Allocates `need` contiguous pages for a defragmentation. Long runs must remain for large values, so it takes the
     /// shortest run that lies in the packed file. If there is none, it takes the lowest run.
-    pub fn take_low(&mut self, need: u64, packing: Packing) -> Option<Run> {
+    pub(crate) fn take_low(&mut self, need: u64, packing: Packing) -> Option<Run> {
         let candidates = || self.lowest_of_each_length(need, packing.avoid);
         let Run { start, len } = candidates()
             .find(|run| run.start + need <= packing.end)
@@ -174,7 +175,7 @@ impl Freelist {
     }
 
     /// Whether `need` contiguous free pages end at or below `limit`, in a run that does not overlap `avoid`.
-    pub fn has_room_below(&self, need: u64, limit: PageId, avoid: Run) -> bool {
+    pub(crate) fn has_room_below(&self, need: u64, limit: PageId, avoid: Run) -> bool {
         self.lowest_of_each_length(need, avoid).any(|run| run.start + need <= limit)
     }
 
@@ -190,7 +191,7 @@ impl Freelist {
 
     /// Of the windows of `len` pages below `limit` that start at a free run, returns the one with the most free pages,
     /// and their number.
-    pub fn best_window(&self, len: u64, limit: PageId) -> Option<(Run, u64)> {
+    pub(crate) fn best_window(&self, len: u64, limit: PageId) -> Option<(Run, u64)> {
         let runs: Vec<Run> = self
             .runs
             .range(..limit)
@@ -222,7 +223,7 @@ impl Freelist {
     }
 
     /// The page after the last one that is live or pending.
-    pub fn end_in_use(&self, mark: PageId) -> PageId {
+    pub(crate) fn end_in_use(&self, mark: PageId) -> PageId {
         match self.runs.last_key_value() {
             Some((start, len)) if start + len == mark => *start,
             _ => mark,
@@ -230,13 +231,13 @@ impl Freelist {
     }
 
     /// Removes the free run that ends at the high-water mark, if any. The caller lowers the mark to its start.
-    pub fn take_tail(&mut self, mark: PageId) -> Option<Run> {
+    pub(crate) fn take_tail(&mut self, mark: PageId) -> Option<Run> {
         let (&start, &len) = self.runs.last_key_value()?;
         (start + len == mark).then(|| self.take_run(start, len))
     }
 
     /// Whether no page of the run is free or pending.
-    pub fn is_in_use(&self, run: Run) -> bool {
+    pub(crate) fn is_in_use(&self, run: Run) -> bool {
         let touches = self
             .runs
             .range(..run.start + run.len)
@@ -246,7 +247,7 @@ impl Freelist {
     }
 
     /// The highest `count` of these pages that are neither free nor pending, in descending order.
-    pub fn last_in_use(&self, pages: Range<PageId>, count: usize) -> Vec<PageId> {
+    pub(crate) fn last_in_use(&self, pages: Range<PageId>, count: usize) -> Vec<PageId> {
         let mut found = Vec::new();
         let mut free_runs = self.runs.range(..pages.end).rev().map(|(&start, &len)| Run { start, len });
         let mut end = pages.end;
@@ -260,7 +261,7 @@ impl Freelist {
     }
 
     /// Makes the runs that commit `txid` freed pending. They must be in use.
-    pub fn retire(&mut self, txid: u64, freed: &[Run]) {
+    pub(crate) fn retire(&mut self, txid: u64, freed: &[Run]) {
         let mut runs = Vec::with_capacity(freed.len());
         for run in freed {
             (run.start..run.start + run.len).for_each(|id| {
@@ -275,18 +276,18 @@ impl Freelist {
     }
 
     /// Records that commit `txid` allocated the run at `start`.
-    pub fn record_allocation(&mut self, txid: u64, start: PageId) {
+    pub(crate) fn record_allocation(&mut self, txid: u64, start: PageId) {
         self.alloc_txids.insert(start, txid);
     }
 
     /// Whether pages are pending while readers of earlier commits were open at the last `release`.
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         !self.readers.is_empty() && self.pending_pages() > 0
     }
 
     /// Frees the pending pages that neither an open reader nor the older meta page can reach. `latest` is the last
     /// commit's txid, and `readers` are the earlier txids that readers hold, ascending.
-    pub fn release(&mut self, latest: u64, readers: Vec<u64>) {
+    pub(crate) fn release(&mut self, latest: u64, readers: Vec<u64>) {
         if readers.is_empty() {
             self.alloc_txids.clear();
         }
@@ -327,13 +328,13 @@ impl Freelist {
     }
 
     /// The free and the pending runs, in no order.
-    pub fn unused(&self) -> impl Iterator<Item = Run> {
+    pub(crate) fn unused(&self) -> impl Iterator<Item = Run> {
         let free = self.runs.iter().map(|(start, len)| Run { start: *start, len: *len });
         free.chain(self.pending.iter().flat_map(|group| &group.runs).map(|(run, _)| *run))
     }
 
     /// All free and pending pages, ascending: the content of a stored freelist.
-    pub fn all(&self) -> Vec<PageId> {
+    pub(crate) fn all(&self) -> Vec<PageId> {
         let mut ids: Vec<PageId> = self.runs.iter().flat_map(|(start, len)| *start..start + len).collect();
         ids.extend(self.pending_pages.iter().copied());
         ids.sort_unstable();

@@ -16,7 +16,8 @@ pub type Label = [u8; 16];
 pub(crate) const PLACE: Range<usize> = META_BYTES..META_BYTES + size_of::<Label>();
 
 impl Db {
-    /// As [`Db::announce_commits`], and gives each commit the label that `announce` returns.
+    /// Calls `announce` for each later commit, before any of its pages is written, and gives the commit the label
+    /// that it returns.
     pub fn label_commits(&self, announce: impl FnMut(Announcement) -> Label + Send + 'static) {
         self.writer.lock().announce = Some(Box::new(announce));
     }

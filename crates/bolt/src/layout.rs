@@ -9,12 +9,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::check::{check_metas, stored_free_pages};
+use crate::error::PageFault;
 use crate::meta::NO_FREELIST;
 use crate::page::{Header, MAX_DEPTH, NodeRef, PageId};
 use crate::slices::{Bounds, MAX_REQUESTS};
 use crate::version::{Root, Version};
 use crate::walk::PageSet;
-use crate::{CheckReport, Element, PageError, PageFault, ReadTx};
+use crate::{CheckReport, Element, PageError, ReadTx};
 
 /// A slice of the image has this size, plus the rest of its last node.
 const SLICE_BYTES: usize = 512 << 10;

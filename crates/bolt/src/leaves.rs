@@ -93,12 +93,14 @@ impl<'t> Leaves<'t> {
     }
 
     /// Whether a lookup of the key has to wait for the disk.
-    pub fn is_cold(&self, key: &[u8]) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_cold(&self, key: &[u8]) -> bool {
         self.find(key).is_some_and(|place| self.version.warm_node(place.page).is_err())
     }
 
     /// Prefetches the leaf of a key whose value has about this length, with half a page for the value's neighbors.
-    pub fn prefetch(&self, key: &[u8], value_len: usize) {
+    #[cfg(test)]
+    pub(crate) fn prefetch(&self, key: &[u8], value_len: usize) {
         if let Some(place) = self.find(key) {
             self.fetch(self.pages(&place, (value_len + self.version.handle.page_size / 2) as u64));
         }

@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use crate::error::PageFault;
 use crate::page::{MAX_DEPTH, NodeRef, PageId};
 use crate::reclaim::{MAX_READ_BYTES, PATH_PAGES};
 use crate::split::split;
 use crate::tree::{Body, Child, Tree};
-use crate::{Bucket, PageError, PageFault, ReadTx, TxError, WriteTx};
+use crate::{Bucket, PageError, ReadTx, TxError, WriteTx};
 
 /// The fill factor of merged leaves, as in a file that etcd has defragmented.
 const FILL: f32 = 0.9;
@@ -115,7 +116,12 @@ impl Tree {
 
 impl MergeCursor {
     /// Reads the first pages of about `count` leaves from here on, and calls `pause` after each slice.
-    pub fn load_leaves(mut self, tx: &ReadTx, mut count: usize, pause: &mut dyn FnMut()) -> Result<(), PageError> {
+    pub(crate) fn load_leaves(
+        mut self,
+        tx: &ReadTx,
+        mut count: usize,
+        pause: &mut dyn FnMut(),
+    ) -> Result<(), PageError> {
         while count > 0
             && let Some(bucket) = self.bucket(tx)?
         {

@@ -36,7 +36,7 @@ impl Meta {
     ///
     /// # Panics
     /// If `page` is shorter than [`META_BYTES`].
-    pub fn decode(page: &[u8]) -> Result<Meta, MetaFault> {
+    pub(crate) fn decode(page: &[u8]) -> Result<Meta, MetaFault> {
         let body = &page[HEADER..META_BYTES];
         if u32_at(body, 0) != MAGIC {
             return Err(MetaFault::Magic);
@@ -58,24 +58,24 @@ impl Meta {
     }
 
     /// The size of the file up to the high-water mark.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.mark.saturating_mul(u64::from(self.page_size))
     }
 
     /// The checksum that the meta page stores.
-    pub fn fingerprint(&self) -> u64 {
+    pub(crate) fn fingerprint(&self) -> u64 {
         let mut page = [0; META_BYTES];
         self.encode(0, &mut page);
         u64_at(&page[HEADER..], CHECKSUM_AT)
     }
 
     /// The page to write this meta to. Commits alternate between pages 0 and 1.
-    pub fn page(&self) -> PageId {
+    pub(crate) fn page(&self) -> PageId {
         self.txid % 2
     }
 
     /// Writes the header, the fields and the checksum to `out`. The remaining bytes are unchanged.
-    pub fn encode(&self, page: PageId, out: &mut [u8]) {
+    pub(crate) fn encode(&self, page: PageId, out: &mut [u8]) {
         let header = Header {
             id: page,
             flags: META,

@@ -4,17 +4,17 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use world::recovery::{RecoveryPath, mark};
-use world::{DiskFile, DynDisk, OpenMode};
+use world::{DiskFile, DynDisk, OpenMode, RecoveryPath, mark};
 
 use crate::check::Fault;
 use crate::db::{Db, Options, Verify, Writer};
+use crate::error::PageFault;
 use crate::freelist::{Freelist, Run, read_stored};
 use crate::meta::{META_BYTES, Meta, MetaFault, NO_FREELIST};
 use crate::page::{FREELIST, Header, LEAF, MAX_PAGE_SIZE, MIN_PAGE_SIZE};
 use crate::version::{FileHandle, Version};
 use crate::walk::{PageSet, Visit, Walk, WalkControl};
-use crate::{OpenError, PageFault, ReadTx, UsedPages};
+use crate::{OpenError, ReadTx, UsedPages};
 
 /// bbolt reads this many bytes to find the first meta page, and finds none in a shorter file.
 pub(crate) const PROBE_BYTES: u64 = 4096;
@@ -336,7 +336,7 @@ fn load_freelist(version: &Arc<Version>, walked: Option<PageSet>, older: Option<
         let Some(reached) = walked else {
             return Ok(Freelist::default());
         };
-        world::recovery::mark(RecoveryPath::FreePagesFound);
+        world::mark(RecoveryPath::FreePagesFound);
         reached
     } else {
         let ids = read_stored(version)?;

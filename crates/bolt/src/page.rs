@@ -51,7 +51,7 @@ pub(crate) struct Header {
 impl Header {
     /// # Panics
     /// If `data` is shorter than a header.
-    pub fn decode(data: &[u8]) -> Header {
+    pub(crate) fn decode(data: &[u8]) -> Header {
         Header {
             id: u64_at(data, 0),
             flags: u16_at(data, 8),
@@ -60,7 +60,7 @@ impl Header {
         }
     }
 
-    pub fn encode(&self, out: &mut [u8]) {
+    pub(crate) fn encode(&self, out: &mut [u8]) {
         out[0..8].copy_from_slice(&self.id.to_le_bytes());
         out[8..10].copy_from_slice(&self.flags.to_le_bytes());
         out[10..12].copy_from_slice(&self.count.to_le_bytes());
@@ -68,7 +68,7 @@ impl Header {
     }
 
     /// bbolt's name for the page type.
-    pub fn kind(flags: u16) -> String {
+    pub(crate) fn kind(flags: u16) -> String {
         match flags {
             BRANCH => "branch".to_owned(),
             LEAF => "leaf".to_owned(),
@@ -88,7 +88,7 @@ pub(crate) struct Leaf<'a> {
 }
 
 impl Leaf<'_> {
-    pub fn is_bucket(&self) -> bool {
+    pub(crate) fn is_bucket(&self) -> bool {
         self.flags & BUCKET_FLAG != 0
     }
 }
@@ -106,7 +106,7 @@ pub(crate) struct NodeRef<'a> {
 
 impl<'a> NodeRef<'a> {
     /// Returns `None` unless `data` is a branch or leaf page whose element headers fit in it.
-    pub fn new(data: &'a [u8], id: PageId) -> Option<NodeRef<'a>> {
+    pub(crate) fn new(data: &'a [u8], id: PageId) -> Option<NodeRef<'a>> {
         if data.len() < HEADER {
             return None;
         }
@@ -121,7 +121,7 @@ impl<'a> NodeRef<'a> {
     }
 
     /// The entire page, including its header and overflow pages.
-    pub fn bytes(&self) -> &'a [u8] {
+    pub(crate) fn bytes(&self) -> &'a [u8] {
         self.data
     }
 
@@ -133,7 +133,7 @@ impl<'a> NodeRef<'a> {
     }
 
     #[inline]
-    pub fn key(&self, index: usize) -> Option<&'a [u8]> {
+    pub(crate) fn key(&self, index: usize) -> Option<&'a [u8]> {
         let (element, at) = self.element(index);
         let first = if self.is_leaf { 4 } else { 0 };
         let start = at + u32_at(element, first) as usize;
@@ -141,7 +141,7 @@ impl<'a> NodeRef<'a> {
     }
 
     #[inline]
-    pub fn leaf(&self, index: usize) -> Option<Leaf<'a>> {
+    pub(crate) fn leaf(&self, index: usize) -> Option<Leaf<'a>> {
         debug_assert!(self.is_leaf);
         let (element, at) = self.element(index);
         let start = at + u32_at(element, 4) as usize;
@@ -155,7 +155,7 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Whether it has more overflow pages than its elements need. bbolt adds one page to a node that fills its last.
-    pub fn has_spare_pages(&self, page_size: usize) -> bool {
+    pub(crate) fn has_spare_pages(&self, page_size: usize) -> bool {
         let end = |index| {
             let (element, _) = self.element(index);
             let sizes = if self.is_leaf { 8..16 } else { 4..8 };
@@ -165,18 +165,18 @@ impl<'a> NodeRef<'a> {
     }
 
     /// The flags of a leaf element, without a bounds check of its key or value.
-    pub fn leaf_flags(&self, index: usize) -> u32 {
+    pub(crate) fn leaf_flags(&self, index: usize) -> u32 {
         u32_at(self.element(index).0, 0)
     }
 
     /// The offset of an element's key from the start of the page.
-    pub fn key_offset(&self, index: usize) -> usize {
+    pub(crate) fn key_offset(&self, index: usize) -> usize {
         let (element, at) = self.element(index);
         at + u32_at(element, if self.is_leaf { 4 } else { 0 }) as usize
     }
 
     #[inline]
-    pub fn child(&self, index: usize) -> PageId {
+    pub(crate) fn child(&self, index: usize) -> PageId {
         debug_assert!(!self.is_leaf);
         u64_at(self.element(index).0, 8)
     }
@@ -184,7 +184,7 @@ impl<'a> NodeRef<'a> {
     /// The index of the first key that is at least `key`, and whether it is equal. `Err` is the index of an element
     /// that points outside the page.
     #[inline]
-    pub fn lower_bound(&self, key: &[u8]) -> Result<(usize, bool), usize> {
+    pub(crate) fn lower_bound(&self, key: &[u8]) -> Result<(usize, bool), usize> {
         let (mut low, mut high) = (0, self.count);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -199,7 +199,7 @@ impl<'a> NodeRef<'a> {
 
     /// The index of the child for `key`: the last one whose key is at most `key`, or else the first.
     #[inline]
-    pub fn child_for(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(crate) fn child_for(&self, key: &[u8]) -> Result<usize, usize> {
         let (index, exact) = self.lower_bound(key)?;
         Ok(if exact { index } else { index.saturating_sub(1) })
     }
@@ -214,14 +214,14 @@ pub(crate) struct BucketHeader {
 }
 
 impl BucketHeader {
-    pub fn decode(value: &[u8]) -> Option<BucketHeader> {
+    pub(crate) fn decode(value: &[u8]) -> Option<BucketHeader> {
         (value.len() >= BUCKET_HEADER).then(|| BucketHeader {
             root: u64_at(value, 0),
             sequence: u64_at(value, 8),
         })
     }
 
-    pub fn encode(&self) -> [u8; BUCKET_HEADER] {
+    pub(crate) fn encode(&self) -> [u8; BUCKET_HEADER] {
         let mut out = [0; BUCKET_HEADER];
         out[..8].copy_from_slice(&self.root.to_le_bytes());
         out[8..].copy_from_slice(&self.sequence.to_le_bytes());

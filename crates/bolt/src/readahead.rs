@@ -19,7 +19,7 @@ const WINDOW_BYTES: usize = 2 << 20;
 
 impl Version {
     /// Call before entering child `index` of a branch. `is_first` means that there was no call for the previous child.
-    pub fn read_ahead(&self, branch: &NodeRef<'_>, index: usize, is_first: bool) {
+    pub(crate) fn read_ahead(&self, branch: &NodeRef<'_>, index: usize, is_first: bool) {
         let entering = |ahead: usize| {
             let from = if is_first { index } else { index + ahead };
             (from..branch.count.min(index + ahead + 1)).map(|child| branch.child(child))
@@ -32,7 +32,7 @@ impl Version {
     }
 
     /// Prefetches a page's overflow pages and children, which are known only from the page itself.
-    pub fn prefetch_below(&self, id: PageId) {
+    pub(crate) fn prefetch_below(&self, id: PageId) {
         // The reader reports corruption when it reaches the page.
         let Ok((header, data)) = self.raw(id) else { return };
         self.prefetch(id + 1..id + 1 + u64::from(header.overflow));
@@ -50,7 +50,7 @@ impl Version {
         }
     }
 
-    pub fn prefetch(&self, pages: Range<PageId>) {
+    pub(crate) fn prefetch(&self, pages: Range<PageId>) {
         if !pages.is_empty() {
             let offset = |id| id as usize * self.handle.page_size;
             self.map.read_ahead(offset(pages.start)..offset(pages.end));

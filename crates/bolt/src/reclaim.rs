@@ -15,7 +15,7 @@
 //! Only free pages are truncated, so neither an open reader nor the older meta page references them. That meta page's
 //! high-water mark must also stay within the file, so truncation stops at the higher of the two marks.
 
-pub mod reads;
+pub(crate) mod reads;
 
 use std::ops::Range;
 

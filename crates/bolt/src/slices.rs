@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use crate::error::PageFault;
 use crate::page::{MAX_DEPTH, NodeRef, PageId};
 use crate::version::Version;
-use crate::{Bucket, Element, PageError, PageFault};
+use crate::{Bucket, Element, PageError};
 
 /// The maximum that a slice has in flight. A larger leaf gets its own slice.
 pub(crate) const MAX_REQUESTS: usize = 16;

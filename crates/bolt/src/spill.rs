@@ -5,7 +5,7 @@
 //! them.
 
 use crate::PageError;
-use crate::PageFault;
+use crate::error::PageFault;
 use crate::freelist::{Freelist, Packing, Run};
 use crate::page::{BRANCH, BucketHeader, ELEMENT, HEADER, Header, LEAF, MAX_DEPTH, PageId};
 use crate::split::{separate_large, split};
@@ -39,7 +39,7 @@ pub(crate) struct Spill<'w> {
 }
 
 impl<'w> Spill<'w> {
-    pub fn new(freelist: &'w mut Freelist, page_size: usize, mark: PageId, mut out: Vec<u8>) -> Spill<'w> {
+    pub(crate) fn new(freelist: &'w mut Freelist, page_size: usize, mark: PageId, mut out: Vec<u8>) -> Spill<'w> {
         out.clear();
         Spill {
             freelist,
@@ -56,7 +56,7 @@ impl<'w> Spill<'w> {
     }
 
     /// Returns the allocated pages to the freelist, and restores the mark. None of them may have been written.
-    pub fn undo(&mut self) {
+    pub(crate) fn undo(&mut self) {
         self.release_rest();
         // Pages from raising the mark were either never in the freelist, or are part of `trimmed`.
         let lowest_mark = self.trimmed.iter().map(|run| run.start).min().unwrap_or(self.old_mark);
@@ -67,14 +67,14 @@ impl<'w> Spill<'w> {
         self.mark = self.old_mark;
     }
 
-    pub fn release_rest(&mut self) {
+    pub(crate) fn release_rest(&mut self) {
         if let Some(rest) = self.rest.take() {
             self.freelist.free_run(rest);
         }
     }
 
     /// Lowers the high-water mark past trailing free pages.
-    pub fn lower_mark(&mut self) {
+    pub(crate) fn lower_mark(&mut self) {
         while let Some(run) = self.freelist.take_tail(self.mark) {
             self.mark = run.start;
             self.trimmed.push(run);
@@ -82,7 +82,7 @@ impl<'w> Spill<'w> {
     }
 
     /// The buffer that `allocate_image` returned last, which has `pages` pages.
-    pub fn last_image(&mut self, pages: usize) -> &mut [u8] {
+    pub(crate) fn last_image(&mut self, pages: usize) -> &mut [u8] {
         let at = self.out.len() - pages * self.page_size;
         &mut self.out[at..]
     }
@@ -119,7 +119,7 @@ impl<'w> Spill<'w> {
     }
 
     /// Allocates enough pages for `bytes`. Returns the first page's ID, and a zeroed buffer for their content.
-    pub fn allocate_image(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
+    pub(crate) fn allocate_image(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
         let pages = bytes.div_ceil(self.page_size);
         let start = self.allocate(pages as u64, want);
         let at = self.out.len();
@@ -136,7 +136,7 @@ impl<'w> Spill<'w> {
 /// Rebalancing.
 impl Tree {
     /// Merges the underfull nodes under a root, and collapses a root with a single child. Returns the new root.
-    pub fn rebalance(&mut self, mut root: NodeId, fill: f32) -> Result<NodeId, PageError> {
+    pub(crate) fn rebalance(&mut self, mut root: NodeId, fill: f32) -> Result<NodeId, PageError> {
         let threshold = (self.base.handle.page_size as f32 * fill) as usize / 2;
         self.rebalance_under(root, threshold)?;
         for _ in 0..MAX_DEPTH {
@@ -222,7 +222,7 @@ impl Tree {
     }
 
     /// Moves all of child `left + 1` into child `left`.
-    pub fn merge(&mut self, parent: NodeId, left: usize) -> Result<(), PageError> {
+    pub(crate) fn merge(&mut self, parent: NodeId, left: usize) -> Result<(), PageError> {
         let into = self.child_node(parent, left)?;
         let from = self.child_node(parent, left + 1)?;
         let page = self.nodes[from].page.map_or(0, |run| run.start);
@@ -248,7 +248,7 @@ impl Tree {
 /// Splitting and serialization.
 impl Tree {
     /// Serializes all nodes under a root, and returns the root's page ID.
-    pub fn spill(&mut self, mut root: NodeId, fill: f32, spill_state: &mut Spill<'_>) -> PageId {
+    pub(crate) fn spill(&mut self, mut root: NodeId, fill: f32, spill_state: &mut Spill<'_>) -> PageId {
         self.spill_children(root, fill, spill_state);
         loop {
             let mut parts = Vec::new();
@@ -366,7 +366,7 @@ impl Tree {
     }
 
     /// The bucket's value as an inline bucket, or `None` if it needs its own pages.
-    pub fn inline_value(&self, root: NodeId, sequence: u64) -> Option<Vec<u8>> {
+    pub(crate) fn inline_value(&self, root: NodeId, sequence: u64) -> Option<Vec<u8>> {
         let Body::Leaf(entries) = &self.nodes[root].body else {
             return None;
         };

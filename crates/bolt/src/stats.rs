@@ -1,9 +1,10 @@
 //! Counts of a bucket's pages, keys and bytes.
 
+use crate::PageError;
+use crate::error::PageFault;
 use crate::page::{BUCKET_FLAG, MAX_DEPTH, NodeRef};
 use crate::read::Bucket;
 use crate::version::{Root, Version};
-use crate::{PageError, PageFault};
 
 /// bbolt's `BucketStats`. The counts include nested buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

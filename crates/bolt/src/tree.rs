@@ -7,10 +7,11 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use crate::PageError;
+use crate::error::PageFault;
 use crate::freelist::Run;
 use crate::page::{BUCKET_FLAG, ELEMENT, HEADER, MAX_DEPTH, NodeRef, PageId};
 use crate::version::{Root, Version};
-use crate::{PageError, PageFault};
 
 /// An index into [`Tree::nodes`].
 pub(crate) type NodeId = usize;
@@ -31,15 +32,15 @@ pub(crate) struct LeafEntry {
 }
 
 impl LeafEntry {
-    pub fn is_bucket(&self) -> bool {
+    pub(crate) fn is_bucket(&self) -> bool {
         self.flags & BUCKET_FLAG != 0
     }
 
-    pub fn value_at(&self) -> u64 {
+    pub(crate) fn value_at(&self) -> u64 {
         self.at + u64::from(self.key_len)
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.key_len as usize + self.value_len as usize
     }
 }
@@ -63,7 +64,7 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Body::Leaf(entries) => entries.len(),
             Body::Branch(entries) => entries.len(),
@@ -71,7 +72,7 @@ impl Body {
     }
 
     /// The serialized size, including the page header.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         HEADER
             + match self {
                 Body::Leaf(entries) => entries.iter().map(|entry| ELEMENT + entry.bytes()).sum::<usize>(),
@@ -97,7 +98,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    pub fn new(base: Arc<Version>, arena: Vec<u8>) -> Tree {
+    pub(crate) fn new(base: Arc<Version>, arena: Vec<u8>) -> Tree {
         debug_assert!(arena.is_empty());
         Tree {
             base,
@@ -108,7 +109,7 @@ impl Tree {
     }
 
     #[inline]
-    pub fn bytes(&self, at: u64, len: usize) -> &[u8] {
+    pub(crate) fn bytes(&self, at: u64, len: usize) -> &[u8] {
         if at & IN_ARENA == 0 {
             return self.base.bytes(at as usize, len);
         }
@@ -116,17 +117,17 @@ impl Tree {
         &self.arena[at..at + len]
     }
 
-    pub fn leaf_key(&self, entry: &LeafEntry) -> &[u8] {
+    pub(crate) fn leaf_key(&self, entry: &LeafEntry) -> &[u8] {
         self.bytes(entry.at, entry.key_len as usize)
     }
 
-    pub fn leaf_value(&self, entry: &LeafEntry) -> &[u8] {
+    pub(crate) fn leaf_value(&self, entry: &LeafEntry) -> &[u8] {
         self.bytes(entry.value_at(), entry.value_len as usize)
     }
 
     /// Copies a key and its value into the arena.
     #[inline]
-    pub fn copy_to_arena(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
+    pub(crate) fn copy_to_arena(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
         let at = self.arena.len() as u64 | IN_ARENA;
         self.arena.extend_from_slice(key);
         self.arena.extend_from_slice(value);
@@ -138,11 +139,11 @@ impl Tree {
         }
     }
 
-    pub fn add_leaf(&mut self, entries: Vec<LeafEntry>) -> NodeId {
+    pub(crate) fn add_leaf(&mut self, entries: Vec<LeafEntry>) -> NodeId {
         self.add(Body::Leaf(entries), None)
     }
 
-    pub fn add_branch(&mut self, entries: Vec<BranchEntry>) -> NodeId {
+    pub(crate) fn add_branch(&mut self, entries: Vec<BranchEntry>) -> NodeId {
         self.add(Body::Branch(entries), None)
     }
 
@@ -156,7 +157,7 @@ impl Tree {
     }
 
     /// Loads a page as a node.
-    pub fn load(&mut self, id: PageId) -> Result<NodeId, PageError> {
+    pub(crate) fn load(&mut self, id: PageId) -> Result<NodeId, PageError> {
         let page_size = self.base.handle.page_size;
         let node = self.base.node(id)?;
         let run = Run {
@@ -168,7 +169,7 @@ impl Tree {
     }
 
     /// Loads an inline bucket, whose leaf is at offset `at`.
-    pub fn load_inline(&mut self, page: PageId, at: u64, len: usize) -> Result<NodeId, PageError> {
+    pub(crate) fn load_inline(&mut self, page: PageId, at: u64, len: usize) -> Result<NodeId, PageError> {
         let data = self.bytes(at, len);
         let body = match NodeRef::new(data, page) {
             Some(node) if node.is_leaf => read_body(&self.base, &node, at)?,
@@ -178,7 +179,7 @@ impl Tree {
     }
 
     /// A child as a node, loaded from its page if necessary.
-    pub fn child_node(&mut self, parent: NodeId, index: usize) -> Result<NodeId, PageError> {
+    pub(crate) fn child_node(&mut self, parent: NodeId, index: usize) -> Result<NodeId, PageError> {
         let Body::Branch(entries) = &self.nodes[parent].body else {
             unreachable!("a leaf has no children")
         };
@@ -200,14 +201,14 @@ impl Tree {
     }
 
     /// The index of the child for `key`: the last one whose key is at most `key`, or else the first.
-    pub fn search_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
+    pub(crate) fn search_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
         let is_at_most_key =
             |entry: &BranchEntry| self.bytes(entry.at, entry.key_len as usize).cmp(key) != Ordering::Greater;
         entries.partition_point(is_at_most_key).saturating_sub(1)
     }
 
     /// Finds a key without loading nodes. Also returns its page ID, for error messages.
-    pub fn find(&self, root: Child, key: &[u8]) -> Result<Option<(LeafEntry, PageId)>, PageError> {
+    pub(crate) fn find(&self, root: Child, key: &[u8]) -> Result<Option<(LeafEntry, PageId)>, PageError> {
         let mut at = root;
         for _ in 0..MAX_DEPTH {
             match at {
@@ -247,7 +248,12 @@ impl Tree {
 
     /// Loads the nodes from `root` to the leaf for `key`. Stores each in `path` with the index of the child taken, the
     /// leaf last.
-    pub fn path_to(&mut self, root: &mut Child, key: &[u8], path: &mut Vec<(NodeId, usize)>) -> Result<(), PageError> {
+    pub(crate) fn path_to(
+        &mut self,
+        root: &mut Child,
+        key: &[u8],
+        path: &mut Vec<(NodeId, usize)>,
+    ) -> Result<(), PageError> {
         path.clear();
         let mut at = self.root_node(root)?;
         for _ in 0..MAX_DEPTH {
@@ -267,7 +273,7 @@ impl Tree {
     }
 
     /// A root as a node, loaded from its page if necessary.
-    pub fn root_node(&mut self, root: &mut Child) -> Result<NodeId, PageError> {
+    pub(crate) fn root_node(&mut self, root: &mut Child) -> Result<NodeId, PageError> {
         match *root {
             Child::Node(node) => Ok(node),
             Child::Page(page) => {
@@ -280,7 +286,7 @@ impl Tree {
 
     /// Whether the leaf is nonempty, and `key` is greater than all its keys.
     #[inline]
-    pub fn is_after_last_key(&self, leaf: NodeId, key: &[u8]) -> bool {
+    pub(crate) fn is_after_last_key(&self, leaf: NodeId, key: &[u8]) -> bool {
         match &self.nodes[leaf].body {
             Body::Leaf(entries) => entries.last().is_some_and(|last| self.leaf_key(last) < key),
             Body::Branch(_) => false,
@@ -288,7 +294,7 @@ impl Tree {
     }
 
     #[inline]
-    pub fn push(&mut self, leaf: NodeId, entry: LeafEntry) {
+    pub(crate) fn push(&mut self, leaf: NodeId, entry: LeafEntry) {
         if let Body::Leaf(entries) = &mut self.nodes[leaf].body {
             entries.push(entry);
         }
@@ -296,7 +302,7 @@ impl Tree {
 
     /// Inserts or replaces an entry. `path` is from [`Tree::path_to`]. Returns the leaf if the entry was appended at
     /// the end of the entire tree.
-    pub fn insert(&mut self, root: &mut Child, path: &[(NodeId, usize)], entry: LeafEntry) -> Option<NodeId> {
+    pub(crate) fn insert(&mut self, root: &mut Child, path: &[(NodeId, usize)], entry: LeafEntry) -> Option<NodeId> {
         let (leaf, _) = *path.last().expect("a path ends at a leaf");
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
@@ -345,7 +351,7 @@ impl Tree {
     }
 
     /// Whether `key` names a bucket in the leaf at the end of `path`.
-    pub fn is_bucket(&self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
+    pub(crate) fn is_bucket(&self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
         match path.last().map(|(leaf, _)| &self.nodes[*leaf].body) {
             Some(Body::Leaf(entries)) => self.search_leaf(entries, key).is_ok_and(|index| entries[index].is_bucket()),
             _ => false,
@@ -353,7 +359,7 @@ impl Tree {
     }
 
     /// Removes `key` from the leaf at the end of `path`. Returns false if it is absent.
-    pub fn remove(&mut self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
         let (leaf, _) = *path.last().expect("a path ends at a leaf");
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
@@ -369,7 +375,7 @@ impl Tree {
     }
 
     /// Frees a node's pages, and returns its entries.
-    pub fn discard(&mut self, node: NodeId) -> Body {
+    pub(crate) fn discard(&mut self, node: NodeId) -> Body {
         let node = &mut self.nodes[node];
         self.freed.extend(node.page.take());
         std::mem::replace(&mut node.body, Body::Leaf(Vec::new()))
@@ -379,7 +385,7 @@ impl Tree {
 /// Collecting the pages of a deleted bucket.
 impl Tree {
     /// Adds the pages of a bucket and its nested buckets to `out`, except the directly nested ones that `skip` selects.
-    pub fn collect_pages(
+    pub(crate) fn collect_pages(
         &self,
         root: Child,
         skip: impl Fn(&[u8]) -> bool,

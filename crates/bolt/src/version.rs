@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use world::{DiskFile, Map};
 
+use crate::PageError;
+use crate::error::PageFault;
 use crate::meta::Meta;
 use crate::page::{BRANCH, BucketHeader, HEADER, Header, LEAF, NodeRef, PageId};
-use crate::{PageError, PageFault};
 
 /// The open file, shared by the database and all its readers.
 pub(crate) struct FileHandle {
@@ -33,24 +34,24 @@ pub(crate) enum Root<'a> {
 
 impl Version {
     #[cold]
-    pub fn fault(&self, page: PageId, fault: PageFault) -> PageError {
+    pub(crate) fn fault(&self, page: PageId, fault: PageFault) -> PageError {
         PageError::new(&self.handle.path, page, fault)
     }
 
     #[cold]
-    pub fn element_fault(&self, node: &NodeRef<'_>, index: usize) -> PageError {
+    pub(crate) fn element_fault(&self, node: &NodeRef<'_>, index: usize) -> PageError {
         self.fault(node.id, PageFault::Element { index, count: node.count })
     }
 
     #[cold]
-    pub fn cycle_fault(&self, page: PageId, limit: u64) -> PageError {
+    pub(crate) fn cycle_fault(&self, page: PageId, limit: u64) -> PageError {
         self.fault(page, PageFault::Circle { limit })
     }
 
     /// A slice of the file, below the high-water mark.
     #[inline]
     #[allow(unsafe_code)] // the one place where the map is read
-    pub fn bytes(&self, offset: usize, len: usize) -> &[u8] {
+    pub(crate) fn bytes(&self, offset: usize, len: usize) -> &[u8] {
         // SAFETY: the high-water mark was checked against the file when this version was created. While it exists, no
         // page that it references is overwritten or truncated.
         unsafe { self.map.slice(offset, len) }
@@ -58,7 +59,7 @@ impl Version {
 
     /// The header and the bytes of a page of any type, including its overflow pages.
     #[inline]
-    pub fn raw(&self, id: PageId) -> Result<(Header, &[u8]), PageError> {
+    pub(crate) fn raw(&self, id: PageId) -> Result<(Header, &[u8]), PageError> {
         let mark = self.meta.mark;
         if id < 2 || id >= mark {
             return Err(self.fault(id, PageFault::OutOfBounds { mark }));
@@ -89,20 +90,20 @@ impl Version {
 
     /// A branch or leaf page.
     #[inline]
-    pub fn node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
+    pub(crate) fn node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
         let (header, data) = self.raw(id)?;
         self.node_of(id, &header, data)
     }
 
     #[inline]
-    pub fn is_warm(&self, pages: Range<PageId>) -> bool {
+    pub(crate) fn is_warm(&self, pages: Range<PageId>) -> bool {
         let offset = |id| id as usize * self.handle.page_size;
         self.map.is_warm(offset(pages.start)..offset(pages.end))
     }
 
     /// As [`Version::node`], but fails instead of waiting for the disk.
     #[inline]
-    pub fn warm_node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
+    pub(crate) fn warm_node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
         // `node` reports a page beyond the mark.
         let is_warm = |len: u64| len > self.meta.mark.saturating_sub(id) || self.is_warm(id..id + len);
         let is_overflow_warm = || {
@@ -117,7 +118,7 @@ impl Version {
 
     /// As [`Version::node`], from the result of [`Version::raw`].
     #[inline]
-    pub fn node_of<'a>(&self, id: PageId, header: &Header, data: &'a [u8]) -> Result<NodeRef<'a>, PageError> {
+    pub(crate) fn node_of<'a>(&self, id: PageId, header: &Header, data: &'a [u8]) -> Result<NodeRef<'a>, PageError> {
         let node = NodeRef::new(data, id).ok_or_else(|| self.node_fault(id, header))?;
         // No checksum covers the header, and a commit would free the pages of other nodes along with this one.
         if header.overflow > 0 && node.has_spare_pages(self.handle.page_size) {
@@ -142,7 +143,7 @@ impl Version {
     }
 
     /// Decodes a bucket's value into its root and sequence. `page` is the leaf that holds the value.
-    pub fn bucket_root<'a>(&self, page: PageId, value: &'a [u8]) -> Result<(Root<'a>, u64), PageError> {
+    pub(crate) fn bucket_root<'a>(&self, page: PageId, value: &'a [u8]) -> Result<(Root<'a>, u64), PageError> {
         let header = BucketHeader::decode(value)
             .ok_or_else(|| self.fault(page, PageFault::BucketHeader { len: value.len() }))?;
         if header.root != 0 {

@@ -12,12 +12,12 @@ use crate::version::{Root, Version};
 pub(crate) struct PageSet(Vec<u64>);
 
 impl PageSet {
-    pub fn new(mark: PageId) -> PageSet {
+    pub(crate) fn new(mark: PageId) -> PageSet {
         PageSet(vec![0; usize::try_from(mark.div_ceil(64)).expect("the length fits in usize")])
     }
 
     /// All pages below the mark except `ids`.
-    pub fn all_except(ids: &[PageId], mark: PageId) -> PageSet {
+    pub(crate) fn all_except(ids: &[PageId], mark: PageId) -> PageSet {
         let mut set = PageSet::new(mark);
         set.0.fill(u64::MAX);
         ids.iter().for_each(|id| set.0[(id / 64) as usize] &= !(1 << (id % 64)));
@@ -25,14 +25,14 @@ impl PageSet {
     }
 
     /// Returns whether the page was already in the set, the opposite of `HashSet::insert`.
-    pub fn insert(&mut self, id: PageId) -> bool {
+    pub(crate) fn insert(&mut self, id: PageId) -> bool {
         let (word, bit) = (&mut self.0[(id / 64) as usize], 1 << (id % 64));
         let was = *word & bit != 0;
         *word |= bit;
         was
     }
 
-    pub fn set_range(&mut self, mut pages: Range<PageId>, inside: bool) {
+    pub(crate) fn set_range(&mut self, mut pages: Range<PageId>, inside: bool) {
         while !pages.is_empty() {
             let len = (64 - pages.start % 64).min(pages.end - pages.start);
             let (word, bits) = (
@@ -44,12 +44,12 @@ impl PageSet {
         }
     }
 
-    pub fn contains(&self, id: PageId) -> bool {
+    pub(crate) fn contains(&self, id: PageId) -> bool {
         self.0.get((id / 64) as usize).is_some_and(|word| word & (1 << (id % 64)) != 0)
     }
 
     /// The runs in `from..to` that are not in the set, as first page and length.
-    pub fn gaps(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
+    pub(crate) fn gaps(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
         let mut at = from;
         std::iter::from_fn(move || {
             let start = self.next(at, to, false);
@@ -59,7 +59,7 @@ impl PageSet {
     }
 
     /// The runs in `from..to` that are in the set.
-    pub fn runs(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
+    pub(crate) fn runs(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
         let mut at = from;
         std::iter::from_fn(move || {
             let start = self.next(at, to, true);
@@ -109,10 +109,10 @@ pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> WalkControl> {
 }
 
 /// Called with a key and its value.
-pub type Visit<'w, 'v> = &'w mut dyn FnMut(&'v [u8], &'v [u8]);
+pub(crate) type Visit<'w, 'v> = &'w mut dyn FnMut(&'v [u8], &'v [u8]);
 
 impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
-    pub fn new(version: &'v Version, freed: Option<&'w PageSet>, report: F) -> Self {
+    pub(crate) fn new(version: &'v Version, freed: Option<&'w PageSet>, report: F) -> Self {
         let mut reached = PageSet::new(version.meta.mark.max(2));
         reached.insert(0);
         reached.insert(1);
@@ -132,7 +132,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
     }
 
     /// Marks these pages as reached, so that the walk does not enter them.
-    pub fn skip_pages(&mut self, pages: &PageSet) {
+    pub(crate) fn skip_pages(&mut self, pages: &PageSet) {
         self.skips_pages = true;
         let reached = &mut self.reached.0;
         reached.resize(reached.len().max(pages.0.len()), 0);
@@ -140,7 +140,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
     }
 
     /// Marks the pages of a stored freelist as reached.
-    pub fn mark_freelist(&mut self, id: PageId) {
+    pub(crate) fn mark_freelist(&mut self, id: PageId) {
         if let Ok((header, _)) = self.version.raw(id) {
             (id..=id + u64::from(header.overflow)).for_each(|id| {
                 self.reached.insert(id);
@@ -151,23 +151,23 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
     }
 
     /// Skips this top-level bucket.
-    pub fn skip_bucket(&mut self, bucket: Option<&'static [u8]>) {
+    pub(crate) fn skip_bucket(&mut self, bucket: Option<&'static [u8]>) {
         self.skipped_bucket = bucket;
     }
 
     /// Continues an earlier walk with the bucket that it skipped.
-    pub fn resume(&mut self, reached: PageSet, root: Root<'v>, visit: Visit<'w, 'v>) {
+    pub(crate) fn resume(&mut self, reached: PageSet, root: Root<'v>, visit: Visit<'w, 'v>) {
         self.reached = reached;
         self.visit_bucket(root, visit);
     }
 
-    pub fn visit_bucket(&mut self, root: Root<'v>, visit: Visit<'w, 'v>) {
+    pub(crate) fn visit_bucket(&mut self, root: Root<'v>, visit: Visit<'w, 'v>) {
         self.visit = Some(visit);
         self.buckets_from(root);
     }
 
     /// Walks all buckets from the root down.
-    pub fn tree(&mut self) {
+    pub(crate) fn tree(&mut self) {
         self.buckets_from(Root::Page(self.version.meta.root));
     }
 
@@ -191,7 +191,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
     }
 
     /// Returns the reached pages, their counts, and whether the walk completed.
-    pub fn finish(self) -> (PageSet, PageCounts, bool) {
+    pub(crate) fn finish(self) -> (PageSet, PageCounts, bool) {
         (self.reached, self.counts, !self.stopped)
     }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 
 use crate::db::Writer;
+use crate::error::PageFault;
 use crate::page::{BUCKET_FLAG, BUCKET_HEADER, BucketHeader};
 use crate::tree::{Child, NodeId, Tree};
 use crate::version::Version;
-use crate::{Db, MAX_KEY_BYTES, MAX_VALUE_BYTES, PageFault, TxError};
+use crate::{Db, MAX_KEY_BYTES, MAX_VALUE_BYTES, TxError};
 
 /// bbolt's `DefaultFillPercent`.
 const DEFAULT_FILL: f32 = 0.5;
@@ -178,10 +179,6 @@ impl<'db> WriteTx<'db> {
         Ok(found
             .filter(|(entry, _)| !entry.is_bucket())
             .map(|(entry, _)| self.tree.leaf_value(&entry)))
-    }
-
-    pub fn sequence(&self, bucket: BucketId) -> u64 {
-        self.buckets[self.bucket_index(bucket)].sequence
     }
 
     pub fn set_sequence(&mut self, bucket: BucketId, sequence: u64) {

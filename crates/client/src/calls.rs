@@ -12,11 +12,11 @@ use crate::{Client, Receiver, RetryPolicy, Sender};
 
 /// gRPC method paths.
 pub mod path {
-    pub const RANGE: &str = "/etcdserverpb.KV/Range";
-    pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+    pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+    pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
     pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
-    pub const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-    pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+    pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+    pub(crate) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
     pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 }
 

@@ -300,14 +300,6 @@ impl Client {
         self.inner.connections.reject(None);
     }
 
-    /// Returns the HTTP/2 connection, for callers that send their own metadata. Connects if necessary.
-    ///
-    /// # Errors
-    /// `Unavailable` if no endpoint is reachable.
-    pub async fn connection(&self) -> Result<http2::client::Client, Status> {
-        Ok(self.inner.connections.get(None).await?.connection.clone())
-    }
-
     /// A unary call of any method.
     ///
     /// # Errors
@@ -406,7 +398,7 @@ impl Client {
     ///
     /// # Errors
     /// `Unavailable` if no endpoint is reachable, or the login's status.
-    pub async fn stream<Q: Message, A: Message + Default>(
+    pub(crate) async fn stream<Q: Message, A: Message + Default>(
         &self,
         path: &'static str,
     ) -> Result<(Sender<Q>, Receiver<A>), Status> {

@@ -7,8 +7,7 @@ use std::time::Duration;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use dial::Endpoint;
-use http2::Encoded;
-use http2::client::CallError;
+use http2::{CallError, Encoded};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -192,7 +191,7 @@ pub(crate) struct Resumption {
 }
 
 impl Resumption {
-    pub fn on_response(&mut self) {
+    pub(crate) fn on_response(&mut self) {
         *self = Resumption {
             has_worked: true,
             ..Resumption::default()
@@ -200,7 +199,7 @@ impl Resumption {
     }
 
     /// Returns `error` if it is final. `link` is the connection of the failed stream, if that is known.
-    pub fn on_error(&mut self, client: &Client, link: Option<&Arc<Link>>, error: Status) -> Result<(), Status> {
+    pub(crate) fn on_error(&mut self, client: &Client, link: Option<&Arc<Link>>, error: Status) -> Result<(), Status> {
         let (has_others, was_failing) = (client.endpoint_count() > 1, std::mem::replace(&mut self.is_failing, true));
         let resumes = if error.is(Error::NotSupportedForLearner) {
             client.connections().reject(link);

@@ -8,16 +8,19 @@
 //! (streams that resume). The crate `dial` opens the connections.
 
 mod calls;
-pub mod channel;
-pub mod connection;
+mod channel;
+mod connection;
 mod failover;
-pub mod lease;
-pub mod observation;
+mod lease;
+mod observation;
 mod stream;
-pub mod watch;
+mod watch;
 
 pub use calls::{path, prefix_end};
-pub use channel::{Client, FailedAttempt, Observer, Options, RetryPolicy};
+pub use channel::{Client, FailedAttempt, Observer, Options, RetryPolicy, is_stale_token};
+pub use connection::Failover;
 pub use http2::BoxFuture;
+pub use lease::LeaseKeeper;
+pub use observation::Observation;
 pub use stream::{Receiver, Sender};
-pub use watch::Watch;
+pub use watch::{NO_WATCH, ReadAhead, Ticket, Update, Watch, WatchKey, WatchSet};

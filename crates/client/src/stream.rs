@@ -30,10 +30,6 @@ impl<Q: Message> Sender<Q> {
     pub(crate) fn queue(&self, message: Encoded) {
         let _ = self.inner.send_now(message);
     }
-
-    pub fn is_closed(&self) -> bool {
-        self.inner.is_closed()
-    }
 }
 
 impl<Q> Clone for Sender<Q> {

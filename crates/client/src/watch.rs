@@ -62,7 +62,7 @@ impl Watch {
     }
 
     /// Requests a progress notification, which [`Watch::next`] returns.
-    pub async fn request_progress(&self) {
+    pub(crate) async fn request_progress(&self) {
         self.wants_progress.store(true, Ordering::Relaxed);
     }
 }

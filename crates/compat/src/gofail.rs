@@ -31,7 +31,7 @@ pub fn serve_from_env() -> io::Result<()> {
 ///
 /// # Errors
 /// Binding the address failed.
-pub fn serve(address: &str) -> io::Result<SocketAddr> {
+pub(crate) fn serve(address: &str) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(address)?;
     let bound = listener.local_addr()?;
     thread::Builder::new().name("gofail".to_owned()).spawn(move || {

@@ -10,9 +10,8 @@ use api::pb::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use api::pb::mvccpb::KeyValue;
 use api::{Code, Error, Status};
 use client::{Client, Options, Watch};
-use member::cluster::id::member_id;
-use net::tls::{TlsSettings, Trust};
-use net::upstream::{self, UpstreamError};
+use member::derive_member_id;
+use net::{TlsSettings, Trust, UpstreamError};
 use telemetry::log::{self, Field, error_field, field};
 
 use crate::startup::Prepared;
@@ -42,7 +41,7 @@ const INVALID_URL: &str = "discovery: invalid peer URL";
 ///
 /// # Errors
 /// `DiscoveryError`. An unreachable discovery service is not an error: it is retried indefinitely.
-pub async fn join(prepared: &Prepared) -> Result<Option<Prepared>, DiscoveryError> {
+pub async fn discover(prepared: &Prepared) -> Result<Option<Prepared>, DiscoveryError> {
     let config = &prepared.config;
     if config.discovery_endpoints.is_empty() {
         return Ok(None);
@@ -63,7 +62,7 @@ pub async fn join(prepared: &Prepared) -> Result<Option<Prepared>, DiscoveryErro
     let registry = format!("/_etcd/registry/{}", config.discovery_token.trim_matches('/'));
     let discovery = Discovery {
         client: client(config)?,
-        own_key: format!("{registry}/members/{}", member_id(&urls, &config.discovery_token, None)),
+        own_key: format!("{registry}/members/{}", derive_member_id(&urls, &config.discovery_token, None)),
         registry,
     };
     let found = discovery.join(config, &prepared.initial_cluster.to_string()).await?;
@@ -104,7 +103,7 @@ fn client(config: &Config) -> Result<Client, UpstreamError> {
         keepalive_timeout: config.discovery_keepalive_timeout.to_std(),
         ..defaults
     };
-    let client = upstream::client(&endpoints, tls.then_some((files, trust)), options)?;
+    let client = net::upstream_client(&endpoints, tls.then_some((files, trust)), options)?;
     client.set_token(Some(config.discovery_auth_token.as_str()).filter(|token| !token.is_empty()));
     Ok(client)
 }

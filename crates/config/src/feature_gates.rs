@@ -73,12 +73,12 @@ pub struct Gate {
 
 impl Gate {
     /// Whether this is `AllAlpha` or `AllBeta`, which set all gates of a stage.
-    pub fn is_generic(&self) -> bool {
+    pub(crate) fn is_generic(&self) -> bool {
         self.name.starts_with("All")
     }
 
     /// Whether the gate is enabled by default.
-    pub fn default(&self) -> bool {
+    pub(crate) fn default(&self) -> bool {
         self.stage == Stage::Beta && !self.is_generic()
     }
 }
@@ -138,7 +138,7 @@ impl FeatureGates {
     ///
     /// # Errors
     /// The first malformed entry, or else an unknown gate.
-    pub fn set(&mut self, text: &str) -> Result<(), GateError> {
+    pub(crate) fn set(&mut self, text: &str) -> Result<(), GateError> {
         let mut wanted: BTreeMap<&str, bool> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (name, value) = part

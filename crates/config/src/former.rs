@@ -79,7 +79,7 @@ pub(super) fn flag_of_variable(variable: &str) -> Option<String> {
 }
 
 impl Successor {
-    pub fn is_bool(self) -> bool {
+    pub(crate) fn is_bool(self) -> bool {
         match self {
             Successor::Flag(flag) => flag.is_bool(),
             Successor::Gate(_) => true,
@@ -88,7 +88,7 @@ impl Successor {
     }
 
     /// Logs the use of `name`, and returns whether its value applies.
-    pub fn warn(self, config: &Config, name: &str) -> bool {
+    pub(crate) fn warn(self, config: &Config, name: &str) -> bool {
         let (instead, is_overridden) = match self {
             Successor::Flag(flag) => (format!("--{}", flag.name), config.is_set(flag.name)),
             Successor::Gate(gate) => (format!("--feature-gates={gate}"), config.feature_gates.is_set(gate)),
@@ -104,7 +104,7 @@ impl Successor {
 
     /// # Errors
     /// Why the value is invalid.
-    pub fn set(self, config: &mut Config, value: &str) -> Result<(), String> {
+    pub(crate) fn set(self, config: &mut Config, value: &str) -> Result<(), String> {
         match self {
             Successor::Flag(flag) => {
                 config.set.insert(flag.name);

@@ -8,7 +8,7 @@ use std::fmt::Write;
 pub const ETCD_VERSION: &str = "3.7.4";
 
 /// The synopsis, which is printed to stderr for `--help` and after every command-line error.
-pub const USAGE: &str = "Usage:
+pub(crate) const USAGE: &str = "Usage:
 
   etcd [flags]
     Start a server.
@@ -24,7 +24,7 @@ pub const USAGE: &str = "Usage:
 ";
 
 /// The help for all flags, by group.
-pub fn flags_text() -> String {
+pub(crate) fn flags_text() -> String {
     let mut out = String::new();
     for (group, flags) in GROUPS.iter().filter(|(group, _)| *group != "ignored") {
         let mut letters = group.chars();
@@ -64,7 +64,7 @@ fn entry(flag: &Flag, out: &mut String) {
 }
 
 /// The output of `--version`: etcd's four lines, of which tools parse the first, then Quorate's version.
-pub fn version_text() -> String {
+pub(crate) fn version_text() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: quorate-{}\nGo Version: none (Rust)\nGo OS/Arch: {}/{}\n{}",
         api::release::build(),
@@ -75,7 +75,7 @@ pub fn version_text() -> String {
 }
 
 /// The CPU architecture, by its `GOARCH` name.
-pub fn arch() -> &'static str {
+pub(crate) fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -6,7 +6,7 @@
 use super::Config;
 use super::startup::{Refusal, StartupError, start_error};
 use compat::url::Url;
-use net::tls::{self, ClientTls, ServerTls, TlsSettings, Trust};
+use net::{ClientTls, ServerTls, TlsSettings, Trust};
 use std::sync::Arc;
 use telemetry::log::{self, field};
 
@@ -23,7 +23,7 @@ pub struct Tls {
 
 /// Checks peer TLS before client TLS, the order in which etcd opens its listeners.
 pub(super) fn check(config: &Config) -> Result<Tls, StartupError> {
-    tls::check_suites(&config.cipher_suites).map_err(|error| Refusal::Start(error.to_string()))?;
+    net::check_suites(&config.cipher_suites).map_err(|error| Refusal::Start(error.to_string()))?;
     let (peers, dialling) = check_peers(config)?;
     Ok(Tls {
         clients: check_clients(config)?,
@@ -61,7 +61,7 @@ fn check_peers(config: &Config) -> Result<PeerTls, StartupError> {
         ];
         log::info("starting with peer TLS", files);
     }
-    let failed = |error: tls::TlsError| Refusal::Start(error.to_string());
+    let failed = |error: net::TlsError| Refusal::Start(error.to_string());
     let mut server = None;
     for url in &config.listen_peer_urls {
         if !url.is_secure() {
@@ -156,7 +156,7 @@ fn warn_plaintext_client_url(url: &Url, tls: &TlsSettings) {
     }
 }
 
-impl tls::TlsFlags for Config {
+impl net::TlsFlags for Config {
     fn client_tls(&self) -> TlsSettings {
         TlsSettings {
             cert_file: self.cert_file.clone(),
@@ -207,7 +207,7 @@ fn self_signed(
 ) -> Result<(), StartupError> {
     let hosts: Vec<String> = urls.iter().filter_map(|url| url.host_port().map(|(host, _)| host)).collect();
     let directory = config.data_dir_path().join("fixtures").join(name);
-    let files = tls::auto::certificate(&directory, &hosts, config.self_signed_cert_validity);
+    let files = net::auto_certificate(&directory, &hosts, config.self_signed_cert_validity);
     (tls.cert_file, tls.key_file) = files.map_err(|error| StartupError {
         heading,
         directory: None,
@@ -219,7 +219,7 @@ fn self_signed(
 #[cfg(test)]
 mod tests {
     use super::Config;
-    use net::tls::TlsFlags;
+    use net::TlsFlags;
 
     #[test]
     fn tls_restrictions_reach_both_ports() {

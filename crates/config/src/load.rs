@@ -20,7 +20,7 @@ impl Exit {
     /// The settings are invalid, or a startup check failed.
     pub const REFUSED: Exit = Exit(1);
     /// A usage error, or an invalid setting on which etcd panics.
-    pub const USAGE: Exit = Exit(2);
+    pub(crate) const USAGE: Exit = Exit(2);
 }
 
 /// The process's arguments, including the program name. Invalid UTF-8 is replaced with U+FFFD instead of panicking.

@@ -20,7 +20,7 @@ impl Retention {
     ///
     /// # Errors
     /// The value is malformed, negative or too large.
-    pub fn parse(mode: &str, text: &str) -> Result<Retention, String> {
+    pub(crate) fn parse(mode: &str, text: &str) -> Result<Retention, String> {
         let text = if text.is_empty() { "0" } else { text };
         let by_revision = mode == "revision";
         let count = strconv::parse_int(text, 10, 64).ok().filter(|count| *count >= 0);

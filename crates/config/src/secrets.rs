@@ -3,7 +3,7 @@
 /// The value of the flag `name`, without credentials.
 pub(crate) fn shown_value(name: &str, value: &str) -> String {
     match name {
-        "backup-to" => backup::target::redact(value),
+        "backup-to" => backup::redact(value),
         "discovery-password" => "REDACTED".to_owned(),
         _ => value.to_owned(),
     }

@@ -317,7 +317,6 @@ mod zero {
     pub(super) const SNAPSHOT_COUNT: u64 = 10_000;
     pub(super) const SNAPSHOT_CATCHUP_ENTRIES: u64 = 5_000;
     pub(super) const COMPACTION_BATCH: usize = 1_000;
-    pub(super) const COMPACTION_SLEEP: Duration = Duration::from_millis(10);
     pub(super) const WATCH_PROGRESS: Duration = Duration::from_secs(600);
 }
 
@@ -352,7 +351,7 @@ impl Config {
     }
 
     /// The directory `member` in the data directory.
-    pub fn member_dir(&self) -> PathBuf {
+    pub(crate) fn member_dir(&self) -> PathBuf {
         self.data_dir_path().join("member")
     }
 
@@ -424,7 +423,7 @@ impl Config {
     }
 
     /// The database quota. `None` if it is disabled.
-    pub fn quota_bytes(&self) -> Option<u64> {
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
         match self.quota_backend_bytes {
             0 => Some(zero::QUOTA_BYTES),
             bytes => u64::try_from(bytes).ok(),
@@ -452,15 +451,6 @@ impl Config {
     /// The maximum number of revisions per compaction batch.
     pub fn compaction_batch(&self) -> usize {
         positive_or(self.compaction_batch_limit, zero::COMPACTION_BATCH)
-    }
-
-    /// The pause between compaction batches, with etcd's default for 0.
-    pub fn compaction_sleep(&self) -> Duration {
-        if self.compaction_sleep_interval.nanos() == 0 {
-            zero::COMPACTION_SLEEP
-        } else {
-            self.compaction_sleep_interval.to_std()
-        }
     }
 
     /// The interval between watch progress notifications.

@@ -106,16 +106,8 @@ pub(super) fn start_error<T>(error: impl ToString) -> Result<T, StartupError> {
 /// Fills in derived defaults, then checks the data directory, the certificates and the initial cluster.
 ///
 /// # Errors
-/// `Exit` after the reason was logged.
-pub fn prepare(config: Config) -> Result<Prepared, Exit> {
-    try_prepare(config).map_err(|error| error.report())
-}
-
-/// As [`prepare`].
-///
-/// # Errors
 /// The first check that fails, which is not logged.
-pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
+pub fn prepare(mut config: Config) -> Result<Prepared, StartupError> {
     apply_derived_defaults(&mut config);
     let directory = config.data_dir_path();
     let kind = identify(&directory)?;

@@ -9,7 +9,7 @@ use telemetry::log::{self, field};
 
 /// An invalid environment variable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EnvironmentError {
+pub(crate) enum EnvironmentError {
     #[error("invalid value {} for {variable}: {reason}", compat::strconv::quote(value))]
     Value { variable: String, value: String, reason: String },
     /// The flag is also on the command line. Logged as fatal, with the variable's name.

@@ -92,13 +92,13 @@ impl Reason {
 
 impl FileError {
     /// Whether this is an invalid URL, which etcd reports on stderr instead of in the log.
-    pub fn is_url(&self) -> bool {
+    pub(crate) fn is_url(&self) -> bool {
         matches!(*self.reason, Reason::Url(..))
     }
 
     /// Logs the key and line of the error. etcd logs nothing for an invalid URL, so in that case the line is logged
     /// only if stderr is a terminal or the journal, where a person reads it.
-    pub fn log_location(&self, path: &str) {
+    pub(crate) fn log_location(&self, path: &str) {
         let has_human_reader = || std::io::stderr().is_terminal() || std::env::var_os("JOURNAL_STREAM").is_some();
         if let Some(line) = self.line.filter(|_| !self.is_url() || has_human_reader()) {
             log_invalid_setting(path, &self.key, line);
@@ -112,7 +112,7 @@ fn log_invalid_setting(path: &str, key: &str, line: usize) {
 }
 
 /// The settings of a configuration file, with their locations.
-pub struct Contents {
+pub(crate) struct Contents {
     pub config: Config,
     /// Each known key in the file, with its value if that is a string, and its line.
     found: Vec<(&'static str, String, usize)>,
@@ -132,7 +132,7 @@ struct MissingUnit {
 
 impl Contents {
     /// Warns of unknown keys, durations that seem to lack their unit, and additional documents.
-    pub fn warn(&self, path: &str) {
+    pub(crate) fn warn(&self, path: &str) {
         for (key, line) in &self.unknown {
             let fields = [field("path", path), field("line", *line), field("key", key)];
             log::warn("the configuration file has an unknown key; it has no effect", &fields);
@@ -157,7 +157,7 @@ impl Contents {
     }
 
     /// Logs the location of each setting whose key or quoted value occurs in the validation error `message`.
-    pub fn log_locations(&self, path: &str, message: &str) {
+    pub(crate) fn log_locations(&self, path: &str, message: &str) {
         let dashed = message.replace(' ', "-");
         for (key, text, line) in &self.found {
             let named = key.contains('-') && dashed.contains(key);

@@ -12,7 +12,7 @@ const CLOCK_TOLERANCE: (f64, u64) = (0.99, 50);
 
 /// The last report of each member, by ID, and when it was taken.
 #[derive(Default)]
-pub struct History(BTreeMap<String, (Instant, ReportResponse)>);
+pub(crate) struct History(BTreeMap<String, (Instant, ReportResponse)>);
 
 /// Puts the records of `kept` from `min_age_ms` on before `fresh`, older by `passed_ms`.
 fn prepend<T>(fresh: &mut Vec<T>, mut kept: Vec<T>, age: fn(&mut T) -> &mut u64, (min_age_ms, passed_ms): (u64, u64)) {
@@ -37,7 +37,7 @@ fn merge(fresh: &mut ReportResponse, kept: ReportResponse, passed_ms: u64, has_e
 impl History {
     /// Returns `fresh` with the records from before each member's restart, and the records of members that are absent.
     /// The reports were taken between `began` and `now`.
-    pub fn complete(&mut self, fresh: Vec<ReportResponse>, began: Instant, now: Instant) -> Vec<ReportResponse> {
+    pub(crate) fn complete(&mut self, fresh: Vec<ReportResponse>, began: Instant, now: Instant) -> Vec<ReportResponse> {
         let passed_ms = |since: Instant| now.saturating_duration_since(since).as_millis() as u64;
         // Another cluster may have taken over the endpoints.
         if let Some(current) = fresh.first() {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 /// All parts are printable.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Object {
+pub(crate) struct Object {
     api_version: String,
     kind: String,
     name: String,
@@ -20,7 +20,7 @@ fn field(mut message: &[u8], tag: u32) -> &[u8] {
 
 impl Object {
     /// Built-in kinds are a `runtime.Unknown` in protobuf, and custom resources are JSON.
-    pub fn parse(value: &[u8]) -> Option<Object> {
+    pub(crate) fn parse(value: &[u8]) -> Option<Object> {
         let object = if let Some(unknown) = value.strip_prefix(b"k8s\0") {
             let (types, metadata) = (field(unknown, 1), field(field(unknown, 2), 1));
             Object {
@@ -42,13 +42,13 @@ impl Object {
         (!object.api_version.is_empty() && !object.kind.is_empty()).then_some(object)
     }
 
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         json!({ "apiVersion": self.api_version, "kind": self.kind, "name": self.name, "namespace": self.namespace })
     }
 }
 
 /// The key counts too, because a Secret may be encrypted or in another encoding. `--etcd-prefix` can be any path.
-pub fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
+pub(crate) fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
     object.map_or_else(
         || key.split(|byte| *byte == b'/').any(|part| part == b"secrets"),
         |it| it.kind == "Secret",

@@ -32,7 +32,12 @@ fn failed(error: Status) -> Failure {
     (status, printable(&error.message))
 }
 
-pub async fn get(source: &impl Source, reports: &RefCell<History>, path: &str, query: &str) -> Result<Value, Failure> {
+pub(crate) async fn get(
+    source: &impl Source,
+    reports: &RefCell<History>,
+    path: &str,
+    query: &str,
+) -> Result<Value, Failure> {
     let text = |name: &str| {
         form_urlencoded::parse(query.as_bytes())
             .find(|(key, _)| key == name)
@@ -79,7 +84,7 @@ async fn cluster(source: &impl Source, history: &RefCell<History>, is_quick: boo
     json!({
         "id": printable(&evidence.cluster_id),
         "endpoint": evidence.probes.first().map(|probe| printable(&probe.endpoint)),
-        "certificates": doctor::certificates::certificates(&evidence),
+        "certificates": doctor::certificates(&evidence),
         "details": doctor::member_details(&evidence),
         "diagnosis": doctor::diagnose(&evidence),
         "reports": history.borrow_mut().complete(fresh, began, Instant::now()),

@@ -134,15 +134,8 @@ impl TlsConnector {
         Ok(Box::new(self.handshake(endpoint, io).await?))
     }
 
-    /// Performs a handshake, and returns the earliest expiry in the server's certificate chain, in Unix time.
-    ///
-    /// # Errors
-    /// The handshake fails.
-    pub async fn server_expiry(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Option<i64>> {
-        Ok(self.server_validity(endpoint, io).await?.map(|period| period.end))
-    }
-
-    /// As [`Self::server_expiry`], with the start of that certificate's validity.
+    /// Performs a handshake, and returns when the certificate of the server's chain that expires first is valid, in
+    /// Unix time.
     ///
     /// # Errors
     /// The handshake fails.

@@ -2,13 +2,20 @@
 
 mod connect;
 mod endpoint;
-pub mod http1;
-pub mod net;
+mod http1;
+mod net;
 pub mod srv;
-pub mod tls;
+mod tls;
 
 pub use connect::{ConnectionInfo, Connector, Io, PlainConnector, TlsConnector, dial, open};
 pub use endpoint::{Endpoint, EndpointError, Target};
-pub use net::resolve;
+pub use http1::{ForwardProxy, Pool, SendError};
+pub use net::dns::NoSuchHost;
+pub use net::keep_alive::enable_keep_alive;
+pub use net::{ProxyUse, connect, names_of, resolve, set_notice_handler};
+pub use tls::reloading::{FileStamp, ReloadingPair};
+pub use tls::{
+    Authorities, CertVerifier, ClientConfig, FileError, InsecureServerVerifier, Rule, TlsFiles, io_reason, server_name,
+};
 
 pub type BoxFuture<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;

@@ -13,13 +13,12 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 
 pub use errors::io_reason;
-pub use key_pair::read_pair;
 pub use roots::Authorities;
 pub use verifier::{CertVerifier, InsecureServerVerifier, Rule};
 
 mod errors;
 mod key_pair;
-pub mod reloading;
+pub(crate) mod reloading;
 mod roots;
 mod verifier;
 
@@ -36,13 +35,13 @@ pub enum FileError {
 ///
 /// # Errors
 /// `text` is neither.
-pub fn name(text: &str) -> Result<ServerName<'static>, String> {
+pub fn server_name(text: &str) -> Result<ServerName<'static>, String> {
     ServerName::try_from(text.to_owned()).map_err(|error| format!("{text}: {error}"))
 }
 
 /// The TLS files of a client. An empty path means none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct TlsFiles {
     /// The client certificate, for servers that request one.
     pub cert: String,
     pub key: String,
@@ -52,7 +51,7 @@ pub struct Files {
     pub trust_anybody: bool,
 }
 
-impl Files {
+impl TlsFiles {
     /// Reads the files, and builds a client configuration.
     ///
     /// # Errors
@@ -61,7 +60,7 @@ impl Files {
         self.config_with(aws_lc_rs::default_provider())
     }
 
-    /// Like [`Files::config`], with another crypto provider.
+    /// Like [`TlsFiles::config`], with another crypto provider.
     ///
     /// # Errors
     /// A file cannot be read or is invalid.

@@ -89,7 +89,7 @@ pub(crate) type Groups<'c, 'e> = BTreeMap<String, Vec<&'c Member<'e>>>;
 
 impl<'e> Cluster<'e> {
     /// The members by revision, if one returned a revision older than another had returned before.
-    pub fn unequal_revisions(&self) -> Option<Groups<'_, 'e>> {
+    pub(crate) fn unequal_revisions(&self) -> Option<Groups<'_, 'e>> {
         let probes = self
             .responding()
             .flat_map(|member| &member.probes)
@@ -111,7 +111,7 @@ impl<'e> Cluster<'e> {
     }
 
     /// The members by hash, if two differ for the same range of revisions.
-    pub fn unequal_hashes(&self) -> Option<Groups<'_, 'e>> {
+    pub(crate) fn unequal_hashes(&self) -> Option<Groups<'_, 'e>> {
         self.evidence.hashes.iter().find_map(|first| {
             let mut groups = Groups::new();
             for hash in self.comparable_to(first) {
@@ -123,7 +123,7 @@ impl<'e> Cluster<'e> {
     }
 
     /// Whether its hash could be compared with those of most other members that serve reads. A lone voter needs none.
-    pub fn is_compared(&self, member: &Member<'_>) -> bool {
+    pub(crate) fn is_compared(&self, member: &Member<'_>) -> bool {
         let serving = self.responding().filter(|member| member.serves_reads()).count();
         let own = self.evidence.hashes.iter().find(|hash| hash.member == member.id);
         self.voters().count() == 1 || own.is_some_and(|own| self.comparable_to(own).count() > (serving / 2).max(1))

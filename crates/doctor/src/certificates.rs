@@ -29,7 +29,7 @@ pub(crate) struct Issuers<'e> {
 }
 
 impl<'e> Issuers<'e> {
-    pub fn of(member: &Member<'e>, flag: &str) -> Option<Issuers<'e>> {
+    pub(crate) fn of(member: &Member<'e>, flag: &str) -> Option<Issuers<'e>> {
         let mut series = member.scrapes().last()?.each("quorate_certificate_issuers");
         let (labels, count) = series.find(|(labels, _)| label(labels, "flag") == Some(flag))?;
         Some(Issuers {

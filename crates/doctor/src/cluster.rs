@@ -107,7 +107,7 @@ impl Probe {
 
 impl<'e> Member<'e> {
     /// The state of a member that responds. Earlier releases have no `quorate_state`, and report only that they are unfit.
-    pub fn condition(&self) -> &'static str {
+    pub(crate) fn condition(&self) -> &'static str {
         let is_set = |selector| self.scrapes().last().and_then(|scrape| scrape.sum(selector)) > Some(0.0);
         if is_set("quorate_state state=quarantined") || is_set("quorate_state state=distrusted") {
             "up, quarantined"
@@ -184,30 +184,30 @@ impl<'e> Member<'e> {
     }
 
     /// Any other learner publishes its name together with its client URLs.
-    pub fn is_shadow(&self) -> bool {
+    pub(crate) fn is_shadow(&self) -> bool {
         let is_unadvertised = |info: &MemberInfo| !info.name.is_empty() && info.client_urls.is_empty();
         self.is_learner && (self.info.is_some_and(is_unadvertised) || self.last("quorate_shadow") == Some(1.0))
     }
 
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         matches!(self.state, State::Responding | State::Heard)
     }
 
-    pub fn status(&self) -> Option<&'e Status> {
+    pub(crate) fn status(&self) -> Option<&'e Status> {
         self.probes.iter().find_map(|probe| probe.status.as_ref())
     }
 
     /// Its report, preferably one that is not redacted.
-    pub fn report(&self) -> Option<&'e ReportResponse> {
+    pub(crate) fn report(&self) -> Option<&'e ReportResponse> {
         let with_report = self.probes.iter().filter(|probe| probe.report.is_some());
         with_report.min_by_key(|probe| probe.errors.contains_key("Report"))?.report.as_ref()
     }
 
-    pub fn is_quorate(&self) -> bool {
+    pub(crate) fn is_quorate(&self) -> bool {
         self.report().is_some() || self.last("quorate_write_window_bytes").is_some()
     }
 
-    pub fn scrapes(&self) -> &'e [Scrape] {
+    pub(crate) fn scrapes(&self) -> &'e [Scrape] {
         self.probes
             .iter()
             .map(|probe| &probe.scrapes[..])
@@ -216,19 +216,19 @@ impl<'e> Member<'e> {
     }
 
     /// The first and the last scrape, if there are two.
-    pub fn window(&self) -> Option<(&'e Scrape, &'e Scrape)> {
+    pub(crate) fn window(&self) -> Option<(&'e Scrape, &'e Scrape)> {
         match self.scrapes() {
             [first, .., last] => Some((first, last)),
             _ => None,
         }
     }
 
-    pub fn last(&self, selector: &str) -> Option<f64> {
+    pub(crate) fn last(&self, selector: &str) -> Option<f64> {
         self.scrapes().last()?.sum(selector)
     }
 
     /// The size of the database file, its part in use, and the quota, from the metrics or else the status.
-    pub fn sizes(&self) -> [Option<f64>; 3] {
+    pub(crate) fn sizes(&self) -> [Option<f64>; 3] {
         let reported = self
             .status()
             .map_or([0; 3], |it| [it.database_bytes, it.in_use_bytes, it.quota_bytes]);
@@ -236,31 +236,31 @@ impl<'e> Member<'e> {
         std::array::from_fn(|n| Some(self.last(names[n]).unwrap_or(reported[n] as f64)).filter(|bytes| *bytes > 0.0))
     }
 
-    pub fn serves_reads(&self) -> bool {
+    pub(crate) fn serves_reads(&self) -> bool {
         self.read.is_some_and(|read| read.error.is_empty())
     }
 
     /// Whether the doctor has given up its own login.
-    pub fn has_slow_login(&self) -> bool {
+    pub(crate) fn has_slow_login(&self) -> bool {
         self.probes.iter().any(|probe| probe.errors.contains_key("Authenticate"))
     }
 
-    pub fn read_error(&self) -> Option<&'e str> {
+    pub(crate) fn read_error(&self) -> Option<&'e str> {
         Some(&*self.read?.error).filter(|error| !error.is_empty())
     }
 
     /// The change during the examination. A series appears with its first increment.
-    pub fn change(&self, selector: &str) -> Option<f64> {
+    pub(crate) fn change(&self, selector: &str) -> Option<f64> {
         let (first, last) = self.window()?;
         Some(last.sum(selector).unwrap_or(0.0) - first.sum(selector).unwrap_or(0.0))
     }
 
     /// Whether a metric met a condition in every scrape; a missing series is 0.
-    pub fn always(&self, selector: &str, condition: impl Fn(f64) -> bool) -> bool {
+    pub(crate) fn always(&self, selector: &str, condition: impl Fn(f64) -> bool) -> bool {
         self.window().is_some() && self.scrapes().iter().all(|scrape| condition(scrape.sum(selector).unwrap_or(0.0)))
     }
 
-    pub fn flag(&self, name: &str) -> Option<&'e str> {
+    pub(crate) fn flag(&self, name: &str) -> Option<&'e str> {
         let reported = self.report().and_then(|report| report.flags.iter().find(|flag| flag.name == name));
         reported
             .map(|flag| &flag.value)
@@ -268,14 +268,14 @@ impl<'e> Member<'e> {
             .map(String::as_str)
     }
 
-    pub fn version(&self) -> Option<&'e str> {
+    pub(crate) fn version(&self) -> Option<&'e str> {
         self.status()
             .map(|status| &*status.version)
             .or_else(|| self.scrapes().last()?.label("etcd_server_version", "server_version"))
     }
 
     /// Quorate's own version and commit, or `None` for etcd and for a member without metrics.
-    pub fn quorate_version(&self) -> Option<String> {
+    pub(crate) fn quorate_version(&self) -> Option<String> {
         let scrape = self.scrapes().last()?;
         let label = |name| scrape.label("quorate_build_info", name);
         match (label("version"), label("commit")) {
@@ -286,18 +286,22 @@ impl<'e> Member<'e> {
     }
 
     /// In seconds.
-    pub fn election_timeout(&self) -> f64 {
+    pub(crate) fn election_timeout(&self) -> f64 {
         self.flag("election-timeout").and_then(|ms| ms.parse().ok()).unwrap_or(1000.0) / 1e3
     }
 
     /// The recorder's intervals that ended within the last `seconds`, newest first.
-    pub fn intervals(&self, seconds: u64) -> impl Iterator<Item = &'e Interval> + use<'e> {
+    pub(crate) fn intervals(&self, seconds: u64) -> impl Iterator<Item = &'e Interval> + use<'e> {
         let all = self.report().map_or(&[][..], |report| &report.intervals);
         all.iter().rev().take_while(move |interval| interval.age_ms / 1000 < seconds)
     }
 
     /// A stage's times in those intervals, with their ages in seconds.
-    pub fn stage(&self, stage: &'static str, seconds: u64) -> impl Iterator<Item = (f64, &'e StageTime)> + use<'e> {
+    pub(crate) fn stage(
+        &self,
+        stage: &'static str,
+        seconds: u64,
+    ) -> impl Iterator<Item = (f64, &'e StageTime)> + use<'e> {
         self.intervals(seconds).filter_map(move |interval| {
             Some((
                 interval.age_ms as f64 / 1e3,
@@ -328,39 +332,39 @@ impl<'e> Member<'e> {
     }
 
     /// Whether Raft messages arrived from the other member during the examination.
-    pub fn hears(&self, other: &Member<'_>) -> bool {
+    pub(crate) fn hears(&self, other: &Member<'_>) -> bool {
         self.change(&format!("etcd_network_peer_received_bytes_total From={}", other.id))
             .is_some_and(|bytes| bytes > 0.0)
     }
 
-    pub fn dial_error(&self, other: &Member<'_>) -> Option<&'e str> {
+    pub(crate) fn dial_error(&self, other: &Member<'_>) -> Option<&'e str> {
         let link = self.report()?.links.iter().find(|link| link.to == other.id)?;
         // rustls adds a link to its manual.
         link.error.split(": https://docs.rs/").next().filter(|error| !error.is_empty())
     }
 
     /// The handshakes that its `client` or `peer` listener currently rejects, by their error.
-    pub fn rejected_handshakes(&self, listener: &str) -> impl Iterator<Item = &'e Failure> {
+    pub(crate) fn rejected_handshakes(&self, listener: &str) -> impl Iterator<Item = &'e Failure> {
         let failures = self.report().into_iter().flat_map(|report| &report.failures);
         failures.filter(move |it| it.method.strip_suffix("-connection") == Some(listener))
     }
 
     /// Whether runs of the doctor can explain a listener's rejections. A rejected member retries faster.
-    pub fn rejects_only_doctor(&self, listener: &str) -> bool {
+    pub(crate) fn rejects_only_doctor(&self, listener: &str) -> bool {
         let own = self.peer_access.iter().filter(|access| **access == PeerAccess::Rejected).count();
         let all = self.change("quorate_rejected_certificates_total listener=peer").unwrap_or(0.0);
         listener == "peer" && own > 0 && all < own as f64 + MIN_REJECTIONS
     }
 
     /// The last rejected handshake, if it was within 30 s.
-    pub fn rejected_handshake(&self, listener: &str) -> Option<&'e Failure> {
+    pub(crate) fn rejected_handshake(&self, listener: &str) -> Option<&'e Failure> {
         self.rejected_handshakes(listener)
             .filter(|it| it.age_ms < 30_000 && !self.rejects_only_doctor(listener))
             .min_by_key(|it| it.age_ms)
     }
 
     /// The change per second during the examination.
-    pub fn rate(&self, selector: &str) -> f64 {
+    pub(crate) fn rate(&self, selector: &str) -> f64 {
         let ms = self
             .window()
             .map_or(0, |(first, last)| last.at_ms.saturating_sub(first.at_ms))
@@ -369,7 +373,7 @@ impl<'e> Member<'e> {
     }
 
     /// Whether this member failed to connect to the other one throughout the examination.
-    pub fn cannot_reach(&self, other: &Member<'_>) -> bool {
+    pub(crate) fn cannot_reach(&self, other: &Member<'_>) -> bool {
         match self.report() {
             Some(_) => self.dial_error(other).is_some(),
             None => self.always(&format!("etcd_network_active_peers Remote={}", other.id), |active| active <= 0.0),
@@ -381,7 +385,7 @@ impl<'e> Member<'e> {
     }
 
     /// In seconds. For etcd, it is the median since the member started.
-    pub fn round_trip_to(&self, other: &Member<'_>) -> Option<f64> {
+    pub(crate) fn round_trip_to(&self, other: &Member<'_>) -> Option<f64> {
         let seconds = match self.report() {
             Some(report) => report.links.iter().find(|link| link.to == other.id)?.round_trip_us as f64 / 1e6,
             None => {
@@ -395,7 +399,7 @@ impl<'e> Member<'e> {
 }
 
 impl<'e> Cluster<'e> {
-    pub fn new(evidence: &'e Evidence) -> Cluster<'e> {
+    pub(crate) fn new(evidence: &'e Evidence) -> Cluster<'e> {
         let mut members: Vec<Member<'e>> = evidence
             .members
             .iter()
@@ -476,7 +480,7 @@ impl<'e> Cluster<'e> {
     }
 
     /// Whether a linearizable read succeeded, which proves that there is a quorum.
-    pub fn serves_reads(&self) -> bool {
+    pub(crate) fn serves_reads(&self) -> bool {
         let probes = self.evidence.own_probes();
         let is_listed = |probe: &&Probe| probe.member_id().is_none_or(|id| self.member(id).is_some());
         probes
@@ -486,12 +490,12 @@ impl<'e> Cluster<'e> {
     }
 
     /// A member publishes its client URLs through Raft, so a cluster that has had a quorum lists some.
-    pub fn has_formed(&self) -> bool {
+    pub(crate) fn has_formed(&self) -> bool {
         self.evidence.members.is_empty() || self.evidence.members.iter().any(|info| !info.client_urls.is_empty())
     }
 
     /// Whether an endpoint serves clients for another cluster.
-    pub fn is_split(&self) -> bool {
+    pub(crate) fn is_split(&self) -> bool {
         let serves = |probe: &&Probe| probe.report.as_ref().is_none_or(|report| !report.is_starting);
         self.evidence
             .probes
@@ -500,24 +504,24 @@ impl<'e> Cluster<'e> {
             .any(|probe| probe.other_cluster(self.evidence).is_some())
     }
 
-    pub fn responding(&self) -> impl Iterator<Item = &Member<'e>> + Clone {
+    pub(crate) fn responding(&self) -> impl Iterator<Item = &Member<'e>> + Clone {
         self.members.iter().filter(|member| !member.probes.is_empty())
     }
 
-    pub fn voters(&self) -> impl Iterator<Item = &Member<'e>> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member<'e>> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.voters().count() / 2 + 1
     }
 
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.responding().any(Member::knows_leader)
     }
 
     /// The leader of the latest term.
-    pub fn leader(&self) -> Option<&Member<'e>> {
+    pub(crate) fn leader(&self) -> Option<&Member<'e>> {
         let claims = self.responding().filter(|member| member.leads());
         let latest = claims.max_by_key(|member| member.status().map(|status| status.term));
         let named = || {
@@ -528,21 +532,21 @@ impl<'e> Cluster<'e> {
         latest.or_else(named)
     }
 
-    pub fn member(&self, id: &str) -> Option<&Member<'e>> {
+    pub(crate) fn member(&self, id: &str) -> Option<&Member<'e>> {
         self.all().find(|member| member.id == id)
     }
 
     /// The members, and then the shadows.
-    pub fn all(&self) -> impl Iterator<Item = &Member<'e>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Member<'e>> {
         self.members.iter().chain(&self.shadows)
     }
 
     /// How long ago a Unix time was, in seconds.
-    pub fn age(&self, seconds: f64) -> f64 {
+    pub(crate) fn age(&self, seconds: f64) -> f64 {
         self.evidence.time_ms as f64 / 1e3 - seconds
     }
 
-    pub fn uptime(&self, member: &Member<'e>) -> Option<f64> {
+    pub(crate) fn uptime(&self, member: &Member<'e>) -> Option<f64> {
         let reported = member.report().map(|report| report.uptime_ms as f64 / 1e3);
         reported.or_else(|| Some(self.age(member.last("process_start_time_seconds")?)))
     }

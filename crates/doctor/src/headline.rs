@@ -30,7 +30,7 @@ impl<'d, 'e> Headline<'d, 'e> {
         self.findings.has(&[id])
     }
 
-    pub fn disabling_finding(&self, member: &Member<'_>) -> Option<&'static str> {
+    pub(crate) fn disabling_finding(&self, member: &Member<'_>) -> Option<&'static str> {
         DISABLING.into_iter().find(|id| self.findings.is_about(&[id], member))
     }
 
@@ -48,13 +48,13 @@ impl<'d, 'e> Headline<'d, 'e> {
     }
 
     /// The cluster as a whole does not work, although each member may.
-    pub fn has_no_margin(&self) -> bool {
+    pub(crate) fn has_no_margin(&self) -> bool {
         let has_no_majority = |finding: &Finding| finding.id == "members-differ" && finding.member.is_empty();
         self.has("writes-stalled") || self.has("servers-share-id") || self.findings.list.iter().any(has_no_majority)
     }
 
     /// Scripts take `None` for a lost quorum, so a served read gives a margin of 0 even if the voters are unknown.
-    pub fn failures_tolerated(&self) -> Option<usize> {
+    pub(crate) fn failures_tolerated(&self) -> Option<usize> {
         if self.cluster.evidence.members.is_empty() || self.has_no_margin() {
             return None;
         }
@@ -64,7 +64,7 @@ impl<'d, 'e> Headline<'d, 'e> {
         has_quorum.then(|| spare_voters(self.cluster, &self.working().collect::<Vec<_>>()))
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         if self.cluster.members.is_empty() {
             if self.has("member-waiting") {
                 return "No member runs at these endpoints yet.".to_owned();

@@ -70,7 +70,7 @@ fn receives(cluster: &Cluster<'_>, member: &Member<'_>, other: &Member<'_>) -> b
 /// Completes a sentence that begins with the member's name.
 pub(crate) fn why_not_working(headline: &Headline<'_, '_>, member: &Member<'_>) -> Option<String> {
     let cluster = headline.cluster;
-    let state = crate::state_name(cluster, member);
+    let state = crate::diagnosis::state_name(cluster, member);
     if state != "up" {
         return Some(format!("has the state \"{state}\""));
     }

@@ -107,12 +107,12 @@ pub(crate) fn label<'l>(labels: &'l str, name: &str) -> Option<&'l str> {
 pub(crate) struct Histogram(Vec<(f64, f64)>);
 
 impl Histogram {
-    pub fn count(&self) -> f64 {
+    pub(crate) fn count(&self) -> f64 {
         self.0.last().map_or(0.0, |bucket| bucket.1)
     }
 
     /// The observations that certainly exceed a value.
-    pub fn above(&self, value: f64) -> f64 {
+    pub(crate) fn above(&self, value: f64) -> f64 {
         self.0
             .iter()
             .find(|bucket| bucket.0 >= value)
@@ -120,12 +120,12 @@ impl Histogram {
     }
 
     /// A value that the largest observation exceeds.
-    pub fn exceeded(&self) -> f64 {
+    pub(crate) fn exceeded(&self) -> f64 {
         self.0.iter().rfind(|bucket| bucket.1 < self.count()).map_or(0.0, |bucket| bucket.0)
     }
 
     /// Interpolated within a bucket, as in Prometheus.
-    pub fn quantile(&self, share: f64) -> f64 {
+    pub(crate) fn quantile(&self, share: f64) -> f64 {
         let (rank, mut low) = (share * self.count(), (0.0, 0.0));
         for &(bound, count) in self.0.iter().take_while(|bucket| bucket.0.is_finite()) {
             if count >= rank && count > low.1 {

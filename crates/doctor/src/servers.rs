@@ -53,7 +53,7 @@ impl Probe {
 
 impl<'e> Cluster<'e> {
     /// What shows that separate servers respond as this member, if anything does.
-    pub fn separate_servers(&self, member: &Member<'e>) -> Option<Differences<'e>> {
+    pub(crate) fn separate_servers(&self, member: &Member<'e>) -> Option<Differences<'e>> {
         self.unequal_identities(member)
             .or_else(|| concurrent_processes(member))
             .or_else(|| older_revision(member))

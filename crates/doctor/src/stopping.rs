@@ -12,11 +12,11 @@ use crate::rules::{self, names};
 use crate::{Evidence, Probe, Severity};
 
 /// How long to examine the cluster: three periods of the link heartbeats, and more than a dead link needs to time out.
-pub const WINDOW: Duration = Duration::from_millis(5300);
+pub const STOP_WINDOW: Duration = Duration::from_millis(5300);
 
 /// Why the members must not stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum StopRefusal {
     /// An argument does not name exactly one member.
     Argument(String),
     /// Too few voters would remain, however healthy they are.
@@ -28,7 +28,7 @@ pub enum Refusal {
 ///
 /// # Errors
 /// A working quorum without those members is not proved.
-pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal> {
+pub fn check_stop(evidence: &Evidence, stopping: &[String]) -> Result<String, StopRefusal> {
     let cluster = Cluster::new(evidence);
     let findings = rules::run(&cluster);
     let headline = Headline {
@@ -38,7 +38,7 @@ pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal
     if evidence.members.is_empty() {
         let errors: Vec<String> = evidence.probes.iter().map(|probe| probe.failure()).collect();
         let reason = format!("no endpoint returned the member list ({})", errors.join("; "));
-        return Err(Refusal::NotNow(compat::strconv::printable(&reason)));
+        return Err(StopRefusal::NotNow(compat::strconv::printable(&reason)));
     }
     let stopping: Vec<&Member<'_>> = stopping.iter().map(|name| find(&cluster, name)).collect::<Result<_, _>>()?;
     let remaining: Vec<&Member<'_>> = cluster
@@ -51,10 +51,10 @@ pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal
         count(cluster.voters().count() as u64, "voter")
     );
     if remaining.len() < cluster.quorum() {
-        return Err(Refusal::Never(format!("{needed}, and {} would remain", remaining.len())));
+        return Err(StopRefusal::Never(format!("{needed}, and {} would remain", remaining.len())));
     }
     if headline.has_no_margin() {
-        return Err(Refusal::NotNow("the cluster does not work now".to_owned()));
+        return Err(StopRefusal::NotNow("the cluster does not work now".to_owned()));
     }
     let obstacle = |member: &Member<'_>| why_not_working(&headline, member);
     let working: Vec<&Member<'_>> = remaining.iter().copied().filter(|member| obstacle(member).is_none()).collect();
@@ -63,11 +63,11 @@ pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal
             .iter()
             .filter_map(|member| Some(format!("{} {}", member.name, obstacle(member)?)))
             .collect();
-        return Err(Refusal::NotNow(format!("{needed}, but {}", reasons.join("; "))));
+        return Err(StopRefusal::NotNow(format!("{needed}, but {}", reasons.join("; "))));
     }
     let remain = names(working.iter().copied());
     if !has_linked_quorum(&cluster, &working) {
-        return Err(Refusal::NotNow(format!(
+        return Err(StopRefusal::NotNow(format!(
             "{needed}, but {remain} have not proved to be connected to each other"
         )));
     }
@@ -95,12 +95,15 @@ pub fn inconclusive_failure(probe: &Probe) -> Option<&str> {
     }
 }
 
-fn find<'c, 'e>(cluster: &'c Cluster<'e>, name: &str) -> Result<&'c Member<'e>, Refusal> {
+fn find<'c, 'e>(cluster: &'c Cluster<'e>, name: &str) -> Result<&'c Member<'e>, StopRefusal> {
     let is_named = |member: &&Member<'_>| member.id == name || member.info.is_some_and(|info| info.name == name);
     match cluster.all().filter(is_named).collect::<Vec<_>>()[..] {
         [member] if !name.is_empty() => Ok(member),
-        [_, _, ..] => Err(Refusal::Argument(format!("several members are named {}; give an ID", quote(name)))),
-        _ => Err(Refusal::Argument(format!(
+        [_, _, ..] => Err(StopRefusal::Argument(format!(
+            "several members are named {}; give an ID",
+            quote(name)
+        ))),
+        _ => Err(StopRefusal::Argument(format!(
             "there is no member {}; there are {}",
             quote(name),
             names(cluster.all())

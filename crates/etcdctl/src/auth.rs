@@ -23,7 +23,7 @@ fn print_line(session: &Session, response: &impl Printable, line: &str) -> Resul
 
 impl Context {
     /// Fails with the message `text` unless there are exactly `count` arguments.
-    pub fn expect(&self, count: usize, text: &str) -> Result<(), Exit> {
+    pub(crate) fn expect(&self, count: usize, text: &str) -> Result<(), Exit> {
         match self.arguments.len() == count {
             true => Ok(()),
             false => Err(Exit::arguments(text)),
@@ -31,7 +31,7 @@ impl Context {
     }
 }
 
-pub const STATUS: Run = |context| Box::pin(status(context));
+pub(crate) const STATUS: Run = |context| Box::pin(status(context));
 
 async fn status(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "auth status command does not accept any arguments")?;
@@ -47,7 +47,7 @@ async fn status(mut context: Context) -> Result<(), Exit> {
     )
 }
 
-pub const ENABLE: Run = |context| Box::pin(enable(context));
+pub(crate) const ENABLE: Run = |context| Box::pin(enable(context));
 
 async fn enable(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "auth enable command does not accept any arguments")?;
@@ -69,7 +69,7 @@ async fn enable(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-pub const DISABLE: Run = |context| Box::pin(disable(context));
+pub(crate) const DISABLE: Run = |context| Box::pin(disable(context));
 
 async fn disable(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "auth disable command does not accept any arguments")?;
@@ -95,7 +95,7 @@ fn new_password(user: &str, interactive: bool) -> Result<String, Exit> {
     }
 }
 
-pub const USER_ADD: Run = |context| Box::pin(user_add(context));
+pub(crate) const USER_ADD: Run = |context| Box::pin(user_add(context));
 
 async fn user_add(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user add command requires user name as its argument")?;
@@ -121,7 +121,7 @@ async fn user_add(mut context: Context) -> Result<(), Exit> {
     }
 }
 
-pub const USER_DELETE: Run = |context| Box::pin(user_delete(context));
+pub(crate) const USER_DELETE: Run = |context| Box::pin(user_delete(context));
 
 async fn user_delete(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user delete command requires user name as its argument")?;
@@ -131,7 +131,7 @@ async fn user_delete(mut context: Context) -> Result<(), Exit> {
     print_line(&session, &response, &format!("User {name} deleted"))
 }
 
-pub const USER_GET: Run = |context| Box::pin(user_get(context));
+pub(crate) const USER_GET: Run = |context| Box::pin(user_get(context));
 
 async fn user_get(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user get command requires user name as its argument")?;
@@ -150,7 +150,7 @@ async fn user_get(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-pub const USER_LIST: Run = |context| Box::pin(user_list(context));
+pub(crate) const USER_LIST: Run = |context| Box::pin(user_list(context));
 
 async fn user_list(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "user list command requires no arguments")?;
@@ -163,7 +163,7 @@ fn push_lines(lines: &[String], out: &mut Vec<u8>) {
     lines.iter().for_each(|line| out.extend_from_slice(format!("{line}\n").as_bytes()));
 }
 
-pub const USER_PASSWD: Run = |context| Box::pin(user_passwd(context));
+pub(crate) const USER_PASSWD: Run = |context| Box::pin(user_passwd(context));
 
 async fn user_passwd(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user passwd command requires user name as its argument")?;
@@ -179,7 +179,7 @@ async fn user_passwd(mut context: Context) -> Result<(), Exit> {
     print_line(&session, &response, "Password updated")
 }
 
-pub const USER_GRANT_ROLE: Run = |context| Box::pin(user_grant_role(context));
+pub(crate) const USER_GRANT_ROLE: Run = |context| Box::pin(user_grant_role(context));
 
 async fn user_grant_role(mut context: Context) -> Result<(), Exit> {
     context.expect(2, "user grant command requires user name and role name as its argument")?;
@@ -193,7 +193,7 @@ async fn user_grant_role(mut context: Context) -> Result<(), Exit> {
     print_line(&session, &response, &format!("Role {role} is granted to user {user}"))
 }
 
-pub const USER_REVOKE_ROLE: Run = |context| Box::pin(user_revoke_role(context));
+pub(crate) const USER_REVOKE_ROLE: Run = |context| Box::pin(user_revoke_role(context));
 
 async fn user_revoke_role(mut context: Context) -> Result<(), Exit> {
     context.expect(2, "user revoke-role requires user name and role name as its argument")?;
@@ -207,7 +207,7 @@ async fn user_revoke_role(mut context: Context) -> Result<(), Exit> {
     print_line(&session, &response, &format!("Role {role} is revoked from user {name}"))
 }
 
-pub const ROLE_ADD: Run = |context| Box::pin(role_add(context));
+pub(crate) const ROLE_ADD: Run = |context| Box::pin(role_add(context));
 
 async fn role_add(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "role add command requires role name as its argument")?;
@@ -219,7 +219,7 @@ async fn role_add(mut context: Context) -> Result<(), Exit> {
     }
 }
 
-pub const ROLE_DELETE: Run = |context| Box::pin(role_delete(context));
+pub(crate) const ROLE_DELETE: Run = |context| Box::pin(role_delete(context));
 
 async fn role_delete(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "role delete command requires role name as its argument")?;
@@ -229,7 +229,7 @@ async fn role_delete(mut context: Context) -> Result<(), Exit> {
     print_line(&session, &response, &format!("Role {role} deleted"))
 }
 
-pub const ROLE_GET: Run = |context| Box::pin(role_get(context));
+pub(crate) const ROLE_GET: Run = |context| Box::pin(role_get(context));
 
 async fn role_get(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "role get command requires role name as its argument")?;
@@ -271,7 +271,7 @@ fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     }
 }
 
-pub const ROLE_LIST: Run = |context| Box::pin(role_list(context));
+pub(crate) const ROLE_LIST: Run = |context| Box::pin(role_list(context));
 
 async fn role_list(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "role list command requires no arguments")?;
@@ -304,7 +304,7 @@ fn permission_range(context: &Context, first: usize) -> Result<(Bytes, Bytes), E
     Ok((key, end))
 }
 
-pub const ROLE_GRANT_PERMISSION: Run = |context| Box::pin(role_grant_permission(context));
+pub(crate) const ROLE_GRANT_PERMISSION: Run = |context| Box::pin(role_grant_permission(context));
 
 async fn role_grant_permission(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() < 3 {
@@ -329,7 +329,7 @@ async fn role_grant_permission(mut context: Context) -> Result<(), Exit> {
     print_line(&session, &response, &format!("Role {} updated", request.name))
 }
 
-pub const ROLE_REVOKE_PERMISSION: Run = |context| Box::pin(role_revoke_permission(context));
+pub(crate) const ROLE_REVOKE_PERMISSION: Run = |context| Box::pin(role_revoke_permission(context));
 
 async fn role_revoke_permission(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() < 2 {

@@ -25,13 +25,13 @@ const COLUMNS: [(&str, &str); 9] = [
     ("error", "Error"),
 ];
 
-pub const STATUS: Run = |context| Box::pin(status(context));
+pub(crate) const STATUS: Run = |context| Box::pin(status(context));
 /// A scheduled job with a mistyped subcommand must not succeed.
-pub const UNKNOWN: Run = |_| {
+pub(crate) const UNKNOWN: Run = |_| {
     let text = "etcdctl backup needs a subcommand: status or now. etcdutl backup has list, verify, history and export";
     Box::pin(std::future::ready(Err(Exit::arguments(text))))
 };
-pub const NOW: Run = |context| Box::pin(now(context));
+pub(crate) const NOW: Run = |context| Box::pin(now(context));
 
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -210,7 +210,7 @@ fn print_errors(report: &Report) -> bool {
     !report.errors.is_empty()
 }
 
-pub const PERF: Run = |context| Box::pin(perf(context));
+pub(crate) const PERF: Run = |context| Box::pin(perf(context));
 
 async fn perf(mut context: Context) -> Result<(), Exit> {
     let workload = workload(&context)?;
@@ -270,7 +270,7 @@ async fn perf(mut context: Context) -> Result<(), Exit> {
     if passed { Ok(()) } else { Err(Exit::silent(ERROR)) }
 }
 
-pub const DATASCALE: Run = |context| Box::pin(datascale(context));
+pub(crate) const DATASCALE: Run = |context| Box::pin(datascale(context));
 
 async fn datascale(mut context: Context) -> Result<(), Exit> {
     let workload = workload(&context)?;

@@ -13,7 +13,7 @@ use crate::exit::{ERROR, Exit};
 use crate::print::{self, Format, member_id};
 use crate::{Context, Run, kv};
 
-pub const MEMBER_LIST: Run = |context| Box::pin(member_list(context));
+pub(crate) const MEMBER_LIST: Run = |context| Box::pin(member_list(context));
 
 async fn member_list(mut context: Context) -> Result<(), Exit> {
     let linearizable = !kv::serializable(context.flags.text("consistency"))?;
@@ -23,7 +23,7 @@ async fn member_list(mut context: Context) -> Result<(), Exit> {
 }
 
 /// Validates `--peer-urls` locally, before any request is sent.
-pub fn peer_urls(context: &Context) -> Result<Vec<String>, Exit> {
+pub(crate) fn peer_urls(context: &Context) -> Result<Vec<String>, Exit> {
     let text = context.flags.text("peer-urls");
     if text.is_empty() {
         return Err(Exit::arguments("member peer urls not provided"));
@@ -38,7 +38,7 @@ fn id(context: &Context) -> Result<u64, Exit> {
         .map_err(|error| Exit::arguments(format!("bad member ID arg ({error}), expecting ID in Hex")))
 }
 
-pub const MEMBER_ADD: Run = |context| Box::pin(member_add(context));
+pub(crate) const MEMBER_ADD: Run = |context| Box::pin(member_add(context));
 
 /// Whether `id` is a voter without which the others cannot form a quorum. Members that never started have no name, and
 /// are not counted.
@@ -84,7 +84,7 @@ async fn member_add(mut context: Context) -> Result<(), Exit> {
 }
 
 /// The environment variables with which to start the new member under this name.
-pub fn startup_settings(new: &Member, name: &str, members: &[Member]) -> String {
+pub(crate) fn startup_settings(new: &Member, name: &str, members: &[Member]) -> String {
     let urls = members.iter().flat_map(|member| {
         let name = if member.id == new.id { name } else { &*member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
@@ -109,7 +109,7 @@ fn print_member_change(
     })
 }
 
-pub const MEMBER_REMOVE: Run = |context| Box::pin(member_remove(context));
+pub(crate) const MEMBER_REMOVE: Run = |context| Box::pin(member_remove(context));
 
 async fn member_remove(mut context: Context) -> Result<(), Exit> {
     let id = id(&context)?;
@@ -118,7 +118,7 @@ async fn member_remove(mut context: Context) -> Result<(), Exit> {
     print_member_change(&session, &response, id, "removed from")
 }
 
-pub const MEMBER_UPDATE: Run = |context| Box::pin(member_update(context));
+pub(crate) const MEMBER_UPDATE: Run = |context| Box::pin(member_update(context));
 
 async fn member_update(mut context: Context) -> Result<(), Exit> {
     let id = id(&context)?;
@@ -131,7 +131,7 @@ async fn member_update(mut context: Context) -> Result<(), Exit> {
     print_member_change(&session, &response, id, "updated in")
 }
 
-pub const MEMBER_PROMOTE: Run = |context| Box::pin(member_promote(context));
+pub(crate) const MEMBER_PROMOTE: Run = |context| Box::pin(member_promote(context));
 
 async fn member_promote(mut context: Context) -> Result<(), Exit> {
     let id = id(&context)?;
@@ -155,7 +155,7 @@ pub(crate) async fn promote_at_any_endpoint(client: &Client, id: u64) -> Result<
     }
 }
 
-pub const MOVE_LEADER: Run = |context| Box::pin(move_leader(context));
+pub(crate) const MOVE_LEADER: Run = |context| Box::pin(move_leader(context));
 
 async fn move_leader(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "move-leader command needs 1 argument")?;
@@ -181,9 +181,9 @@ async fn move_leader(mut context: Context) -> Result<(), Exit> {
     })
 }
 
-pub const DOWNGRADE_VALIDATE: Run = |context| Box::pin(downgrade(context, DowngradeAction::Validate));
-pub const DOWNGRADE_ENABLE: Run = |context| Box::pin(downgrade(context, DowngradeAction::Enable));
-pub const DOWNGRADE_CANCEL: Run = |context| Box::pin(downgrade(context, DowngradeAction::Cancel));
+pub(crate) const DOWNGRADE_VALIDATE: Run = |context| Box::pin(downgrade(context, DowngradeAction::Validate));
+pub(crate) const DOWNGRADE_ENABLE: Run = |context| Box::pin(downgrade(context, DowngradeAction::Enable));
+pub(crate) const DOWNGRADE_CANCEL: Run = |context| Box::pin(downgrade(context, DowngradeAction::Cancel));
 
 async fn downgrade(mut context: Context, action: DowngradeAction) -> Result<(), Exit> {
     let version = match (action, context.arguments.len()) {

@@ -13,7 +13,7 @@ use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, MEMBER, MOVE_LEADER, Q
 use keys::{COMPACTION, LEASE, TXN};
 use users::{AUTH, ROLE, USER};
 
-pub use keys::{DEL, GET, PUT, WATCH};
+pub(crate) use keys::{DEL, GET, PUT, WATCH};
 
 const KEYS: &str = "Key-value commands:";
 const MAINTENANCE: &str = "Cluster maintenance commands:";

@@ -20,7 +20,7 @@ use client::{Client, Watch};
 use crate::kv::prefix_end;
 
 /// A participant in a lock or an election, whose key exists.
-pub struct Candidate {
+pub(crate) struct Candidate {
     /// `name/`
     prefix: Bytes,
     /// `name/` followed by the lease ID in hexadecimal.
@@ -41,7 +41,7 @@ impl Candidate {
     ///
     /// # Errors
     /// The transaction failed.
-    pub async fn enqueue(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
+    pub(crate) async fn enqueue(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
         let prefix = prefix(name);
         let key: Bytes = [&prefix, format!("{lease:x}").as_bytes()].concat().into();
         let get = Request::RequestRange(RangeRequest {
@@ -84,7 +84,7 @@ impl Candidate {
     ///
     /// # Errors
     /// A request failed.
-    pub async fn wait_for_turn(&self, client: &Client) -> Result<(), Status> {
+    pub(crate) async fn wait_for_turn(&self, client: &Client) -> Result<(), Status> {
         loop {
             let response = client
                 .range(&RangeRequest {
@@ -109,7 +109,7 @@ impl Candidate {
     ///
     /// # Errors
     /// A request failed.
-    pub async fn wait_until_deleted(&self, client: &Client) -> Result<(), Status> {
+    pub(crate) async fn wait_until_deleted(&self, client: &Client) -> Result<(), Status> {
         loop {
             let response = client.range(&self.key_request()).await?;
             if response.kvs.is_empty() {
@@ -120,14 +120,14 @@ impl Candidate {
         }
     }
 
-    pub fn key_request(&self) -> RangeRequest {
+    pub(crate) fn key_request(&self) -> RangeRequest {
         RangeRequest {
             key: self.key.clone(),
             ..RangeRequest::default()
         }
     }
 
-    pub fn key_text(&self) -> String {
+    pub(crate) fn key_text(&self) -> String {
         String::from_utf8_lossy(&self.key).into_owned()
     }
 }
@@ -150,7 +150,7 @@ async fn wait_for_delete(client: &Client, key: Bytes, start_revision: i64) -> Re
 }
 
 /// Follows the successive leaders of an election.
-pub struct Observer {
+pub(crate) struct Observer {
     client: Client,
     prefix: Bytes,
     /// A watch of the leader's key, for a new proposal or its deletion.
@@ -160,7 +160,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub fn new(client: &Client, name: &[u8]) -> Observer {
+    pub(crate) fn new(client: &Client, name: &[u8]) -> Observer {
         Observer {
             client: client.clone(),
             prefix: prefix(name),
@@ -173,7 +173,7 @@ impl Observer {
     ///
     /// # Errors
     /// A request failed.
-    pub async fn next(&mut self) -> Result<KeyValue, Status> {
+    pub(crate) async fn next(&mut self) -> Result<KeyValue, Status> {
         loop {
             if let Some(proposal) = self.proposals.pop_front() {
                 return Ok(proposal);

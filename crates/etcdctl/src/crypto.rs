@@ -10,7 +10,7 @@ use rustls::crypto::{CryptoProvider, KeyProvider, aws_lc_rs, ring};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 
-pub fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     let (mut provider, seeded_by_kernel) = (aws_lc_rs::default_provider(), ring::default_provider());
     for group in &mut provider.kx_groups {
         let same = seeded_by_kernel.kx_groups.iter().find(|other| other.name() == group.name());

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::print;
 
 /// Parses an endpoint. An invalid one becomes `Target::Unusable`, and fails when it is dialled.
-pub fn endpoint(text: &str, use_tls: bool) -> Endpoint {
+pub(crate) fn endpoint(text: &str, use_tls: bool) -> Endpoint {
     let text = text.trim();
     if let Some(socket) = Endpoint::socket_file(text) {
         return socket;
@@ -54,7 +54,7 @@ const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 /// Opens connections, with TLS if the endpoint uses it.
 #[derive(Clone)]
-pub struct Dialler {
+pub(crate) struct Dialler {
     timeout: Duration,
     /// `None` if no endpoint uses TLS.
     tls: Option<TlsConnector>,
@@ -63,7 +63,7 @@ pub struct Dialler {
 }
 
 impl Dialler {
-    pub fn new(timeout: Duration, tls: Option<TlsConnector>) -> Dialler {
+    pub(crate) fn new(timeout: Duration, tls: Option<TlsConnector>) -> Dialler {
         Dialler {
             timeout,
             tls,
@@ -73,13 +73,13 @@ impl Dialler {
     }
 
     /// Disables the warning, for commands that report unreachable endpoints themselves.
-    pub fn quiet(self) -> Dialler {
+    pub(crate) fn quiet(self) -> Dialler {
         self.has_warned.store(true, Ordering::Relaxed);
         self
     }
 
     /// When the endpoint's certificate expires, in Unix time; `None` without TLS or a handshake.
-    pub async fn server_validity(&self, endpoint: &Endpoint) -> Option<std::ops::Range<i64>> {
+    pub(crate) async fn server_validity(&self, endpoint: &Endpoint) -> Option<std::ops::Range<i64>> {
         let tls = self.tls.as_ref().filter(|_| endpoint.is_tls)?;
         tls.server_validity(endpoint, dial::open(&endpoint.target).await.ok()?).await.ok()?
     }
@@ -143,7 +143,7 @@ fn handshake_text(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return "EOF".to_owned();
     }
-    dial::tls::io_reason(error).unwrap_or_else(|| errno::reason(error))
+    dial::io_reason(error).unwrap_or_else(|| errno::reason(error))
 }
 
 #[cfg(test)]

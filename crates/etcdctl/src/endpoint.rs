@@ -15,7 +15,7 @@ use crate::{Context, Run};
 
 impl Session {
     /// A client for one endpoint, with this session's login and the command timeout.
-    pub fn client_for(&self, endpoint: &str) -> Result<Client, Exit> {
+    pub(crate) fn client_for(&self, endpoint: &str) -> Result<Client, Exit> {
         let client = self.settings.client(&[endpoint.to_owned()], "etcd-client")?;
         client.share_login(&self.client);
         Ok(client.with_timeout(Some(self.settings.command_timeout)))
@@ -26,7 +26,7 @@ impl Session {
 ///
 /// # Errors
 /// The login or the member list request failed.
-pub async fn endpoints(context: &Context, settings: &Settings) -> Result<Vec<String>, Exit> {
+pub(crate) async fn endpoints(context: &Context, settings: &Settings) -> Result<Vec<String>, Exit> {
     if !context.flags.flag("cluster") {
         return Ok(settings.endpoints.clone());
     }
@@ -47,7 +47,7 @@ pub async fn endpoints(context: &Context, settings: &Settings) -> Result<Vec<Str
     Ok(response.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-pub const HEALTH: Run = |context| Box::pin(health(context));
+pub(crate) const HEALTH: Run = |context| Box::pin(health(context));
 
 async fn health(mut context: Context) -> Result<(), Exit> {
     let settings = Settings::read(&mut context, &[])?;
@@ -104,11 +104,11 @@ async fn check(settings: Settings, client: Client, endpoint: String) -> Health {
 }
 
 /// Formats a duration as Go does.
-pub fn duration_text(duration: Duration) -> String {
+pub(crate) fn duration_text(duration: Duration) -> String {
     GoDuration::from(duration).to_string()
 }
 
-pub const STATUS: Run = |context| Box::pin(status(context));
+pub(crate) const STATUS: Run = |context| Box::pin(status(context));
 
 async fn status(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
@@ -130,7 +130,7 @@ async fn status(mut context: Context) -> Result<(), Exit> {
     if failed { Err(Exit::silent(ERROR)) } else { Ok(()) }
 }
 
-pub const HASHKV: Run = |context| Box::pin(hashkv(context));
+pub(crate) const HASHKV: Run = |context| Box::pin(hashkv(context));
 
 async fn hashkv(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;

@@ -2,12 +2,12 @@
 
 use api::{Code, Error, Status};
 
-pub const ERROR: i32 = 1;
-pub const CONNECTION: i32 = 2;
-pub const INPUT: i32 = 3;
-pub const UNSUPPORTED: i32 = 4;
-pub const INTERRUPTED: i32 = 5;
-pub const ARGUMENTS: i32 = 128;
+pub(crate) const ERROR: i32 = 1;
+pub(crate) const CONNECTION: i32 = 2;
+pub(crate) const INPUT: i32 = 3;
+pub(crate) const UNSUPPORTED: i32 = 4;
+pub(crate) const INTERRUPTED: i32 = 5;
+pub(crate) const ARGUMENTS: i32 = 128;
 
 /// The exit status of a Go panic.
 const CRASHED: i32 = 2;
@@ -22,7 +22,7 @@ pub struct Exit {
 }
 
 impl Exit {
-    pub fn new(status: i32, message: impl Into<String>) -> Exit {
+    pub(crate) fn new(status: i32, message: impl Into<String>) -> Exit {
         Exit {
             status,
             message: message.into(),
@@ -31,7 +31,7 @@ impl Exit {
     }
 
     /// For input on which etcd's etcdctl panics.
-    pub fn crash(panic_message: &'static str, message: impl Into<String>) -> Exit {
+    pub(crate) fn crash(panic_message: &'static str, message: impl Into<String>) -> Exit {
         Exit {
             crash: Some(panic_message),
             ..Exit::new(CRASHED, message)
@@ -39,12 +39,12 @@ impl Exit {
     }
 
     /// For invalid arguments.
-    pub fn arguments(message: impl Into<String>) -> Exit {
+    pub(crate) fn arguments(message: impl Into<String>) -> Exit {
         Exit::new(ARGUMENTS, message)
     }
 
     /// For a failure that has already been reported.
-    pub fn silent(status: i32) -> Exit {
+    pub(crate) fn silent(status: i32) -> Exit {
         Exit::new(status, "")
     }
 }
@@ -56,7 +56,7 @@ impl From<Status> for Exit {
 }
 
 /// Formats a failed call as etcd's client does: etcd's own errors by their message alone, others with their gRPC code.
-pub fn error_text(status: &Status) -> String {
+pub(crate) fn error_text(status: &Status) -> String {
     match status.code {
         _ if Error::ALL.iter().any(|error| error.message() == status.message) => status.message.to_string(),
         Code::DeadlineExceeded => "context deadline exceeded".to_owned(),

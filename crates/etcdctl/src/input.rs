@@ -14,7 +14,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Lines from stdin.
 #[derive(Default)]
-pub struct Lines {
+pub(crate) struct Lines {
     has_input: bool,
 }
 
@@ -23,7 +23,7 @@ impl Lines {
     ///
     /// # Errors
     /// Stdin cannot be read.
-    pub fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
         io::stdin().lock().read_until(b'\n', &mut line)?;
         let is_first = !self.has_input;
@@ -35,7 +35,7 @@ impl Lines {
     }
 
     /// Whether any byte has been read.
-    pub fn had_input(&self) -> bool {
+    pub(crate) fn had_input(&self) -> bool {
         self.has_input
     }
 }
@@ -44,7 +44,7 @@ impl Lines {
 ///
 /// # Errors
 /// An escape is invalid in Go. The line is rejected, so that a partial value is never written.
-pub fn split(line: &[u8]) -> Result<Vec<OsString>, Exit> {
+pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, Exit> {
     let mut words = Vec::new();
     let mut at = 0;
     while let Some(first) = line.get(at) {
@@ -88,14 +88,14 @@ fn length_in_quotes(text: &[u8]) -> Option<usize> {
 
 /// The parts of `"key") operator "value"`, as far as the text matches that form.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     pub key: Vec<u8>,
     pub operator: Vec<u8>,
     pub value: Option<Vec<u8>>,
 }
 
 /// Parses the part of a comparison after its opening parenthesis.
-pub fn parse_comparison(text: &[u8]) -> Comparison {
+pub(crate) fn parse_comparison(text: &[u8]) -> Comparison {
     let mut comparison = Comparison::default();
     let Some((key, rest)) = quoted(trim_start(text)) else {
         return comparison;
@@ -121,7 +121,7 @@ fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 }
 
 /// Trims Unicode whitespace, and tolerates invalid UTF-8.
-pub fn trim(text: &[u8]) -> &[u8] {
+pub(crate) fn trim(text: &[u8]) -> &[u8] {
     let text = trim_start(text);
     let last = text.utf8_chunks().last().filter(|chunk| chunk.invalid().is_empty());
     let space = last.map_or(0, |chunk| chunk.valid().len() - chunk.valid().trim_end().len());

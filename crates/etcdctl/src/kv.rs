@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use bytes::Bytes;
-pub use client::prefix_end;
+pub(crate) use client::prefix_end;
 use compat::strconv::{parse_int, quote_bytes};
 
 use crate::exit::{ERROR, Exit, UNSUPPORTED};
@@ -18,14 +18,14 @@ use crate::{Context, Run};
 const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 impl Context {
-    pub fn bytes(&self, index: usize) -> Option<Bytes> {
+    pub(crate) fn bytes(&self, index: usize) -> Option<Bytes> {
         self.arguments
             .get(index)
             .map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
     }
 
     /// An argument that must be valid UTF-8, because a lossy conversion would change a name. Empty if it is missing.
-    pub fn text(&self, index: usize) -> Result<String, Exit> {
+    pub(crate) fn text(&self, index: usize) -> Result<String, Exit> {
         let Some(argument) = self.arguments.get(index) else {
             return Ok(String::new());
         };
@@ -56,7 +56,7 @@ fn range(context: &Context) -> Result<(Bytes, Bytes), Exit> {
     Ok((key, end))
 }
 
-pub fn range_request(context: &Context) -> Result<RangeRequest, Exit> {
+pub(crate) fn range_request(context: &Context) -> Result<RangeRequest, Exit> {
     let flags = &context.flags;
     if context.arguments.is_empty() {
         return Err(Exit::arguments(
@@ -107,7 +107,7 @@ pub fn range_request(context: &Context) -> Result<RangeRequest, Exit> {
 }
 
 /// Parses `--consistency`, and returns whether the read is serializable.
-pub fn serializable(text: &str) -> Result<bool, Exit> {
+pub(crate) fn serializable(text: &str) -> Result<bool, Exit> {
     match text {
         "s" => Ok(true),
         "l" => Ok(false),
@@ -118,7 +118,7 @@ pub fn serializable(text: &str) -> Result<bool, Exit> {
     }
 }
 
-pub const GET: Run = |context| Box::pin(get(context));
+pub(crate) const GET: Run = |context| Box::pin(get(context));
 
 async fn get(mut context: Context) -> Result<(), Exit> {
     let request = range_request(&context)?;
@@ -155,7 +155,7 @@ async fn range_stream(client: &client::Client, request: &RangeRequest) -> Result
 }
 
 /// `input` supplies the value if it is not an argument.
-pub fn put_request(context: &Context, input: impl FnOnce() -> Vec<u8>) -> Result<PutRequest, Exit> {
+pub(crate) fn put_request(context: &Context, input: impl FnOnce() -> Vec<u8>) -> Result<PutRequest, Exit> {
     let flags = &context.flags;
     let needs_value = || Exit::arguments("put command needs 1 argument and input from stdin or 2 arguments");
     let key = context.bytes(0).ok_or_else(needs_value)?;
@@ -180,7 +180,7 @@ pub fn put_request(context: &Context, input: impl FnOnce() -> Vec<u8>) -> Result
     })
 }
 
-pub const PUT: Run = |context| Box::pin(put(context));
+pub(crate) const PUT: Run = |context| Box::pin(put(context));
 
 async fn put(mut context: Context) -> Result<(), Exit> {
     let request = put_request(&context, || {
@@ -192,7 +192,7 @@ async fn put(mut context: Context) -> Result<(), Exit> {
     session.printer().put(&session.timed_client().put(&request).await?)
 }
 
-pub fn delete_request(context: &Context) -> Result<DeleteRangeRequest, Exit> {
+pub(crate) fn delete_request(context: &Context) -> Result<DeleteRangeRequest, Exit> {
     if !(1..=2).contains(&context.arguments.len()) {
         return Err(Exit::arguments(
             "del command needs one argument as key and an optional argument as range_end",
@@ -206,7 +206,7 @@ pub fn delete_request(context: &Context) -> Result<DeleteRangeRequest, Exit> {
     })
 }
 
-pub const DEL: Run = |context| Box::pin(del(context));
+pub(crate) const DEL: Run = |context| Box::pin(del(context));
 
 async fn del(mut context: Context) -> Result<(), Exit> {
     let request = delete_request(&context)?;
@@ -223,7 +223,7 @@ async fn del(mut context: Context) -> Result<(), Exit> {
     session.printer().deleted(&session.timed_client().delete_range(&request).await?)
 }
 
-pub const COMPACTION: Run = |context| Box::pin(compaction(context));
+pub(crate) const COMPACTION: Run = |context| Box::pin(compaction(context));
 
 async fn compaction(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() != 1 {

@@ -6,8 +6,7 @@ use api::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
 use api::{Error, Status};
-use client::Client;
-use client::lease::LeaseKeeper;
+use client::{Client, LeaseKeeper};
 use compat::strconv::parse_int;
 use tokio::time::Instant;
 
@@ -22,7 +21,7 @@ fn id(text: &str) -> Result<i64, Exit> {
     parse_int(text, 16, 64).map_err(|error| Exit::arguments(format!("bad lease ID arg ({error}), expecting ID in Hex")))
 }
 
-pub const GRANT: Run = |context| Box::pin(grant(context));
+pub(crate) const GRANT: Run = |context| Box::pin(grant(context));
 
 async fn grant(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() != 1 {
@@ -36,7 +35,7 @@ async fn grant(mut context: Context) -> Result<(), Exit> {
     session.printer().lease_granted(&response)
 }
 
-pub const REVOKE: Run = |context| Box::pin(revoke(context));
+pub(crate) const REVOKE: Run = |context| Box::pin(revoke(context));
 
 async fn revoke(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() != 1 {
@@ -55,7 +54,7 @@ async fn revoke(mut context: Context) -> Result<(), Exit> {
     })
 }
 
-pub const TIME_TO_LIVE: Run = |context| Box::pin(time_to_live(context));
+pub(crate) const TIME_TO_LIVE: Run = |context| Box::pin(time_to_live(context));
 
 async fn time_to_live(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() != 1 {
@@ -70,7 +69,7 @@ async fn time_to_live(mut context: Context) -> Result<(), Exit> {
     session.printer().lease_time_to_live(&response, request.keys)
 }
 
-pub const LIST: Run = |context| Box::pin(list(context));
+pub(crate) const LIST: Run = |context| Box::pin(list(context));
 
 async fn list(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
@@ -89,7 +88,7 @@ fn connection_error(error: Status) -> Exit {
 /// While stdout is blocked, further renewals are not printed, as in etcd.
 const UNPRINTED_RENEWALS: usize = 16;
 
-pub const KEEP_ALIVE: Run = |context| Box::pin(keep_alive(context));
+pub(crate) const KEEP_ALIVE: Run = |context| Box::pin(keep_alive(context));
 
 async fn keep_alive(mut context: Context) -> Result<(), Exit> {
     if context.arguments.len() != 1 {

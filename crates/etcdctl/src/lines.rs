@@ -2,12 +2,11 @@
 
 use std::time::SystemTime;
 
-use client::FailedAttempt;
-use client::connection::Failover;
+use client::{FailedAttempt, Failover};
 use compat::zap::{self, Entry, Field, Level, field};
 use dial::ConnectionInfo;
 
-pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field<'_>]) {
+pub(crate) fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field<'_>]) {
     let entry = Entry {
         level,
         time: SystemTime::now(),
@@ -24,7 +23,7 @@ pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field
 }
 
 /// Logs a failed attempt of a call. Only the first is logged, because the retries would repeat it.
-pub fn log_failed_attempt(logger: &str, endpoint: &str, failed: &FailedAttempt<'_>) {
+pub(crate) fn log_failed_attempt(logger: &str, endpoint: &str, failed: &FailedAttempt<'_>) {
     if failed.attempt > 0 {
         return;
     }

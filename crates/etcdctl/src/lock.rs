@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeResponse};
 use bytes::Bytes;
-use client::RetryPolicy;
-use client::lease::LeaseKeeper;
+use client::{LeaseKeeper, RetryPolicy};
 use compat::zap::{Level, field};
 use tokio::time::Instant;
 
@@ -160,7 +159,7 @@ async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Exit>>) -> R
     }
 }
 
-pub const LOCK: Run = |context| Box::pin(lock(context));
+pub(crate) const LOCK: Run = |context| Box::pin(lock(context));
 
 async fn lock(mut context: Context) -> Result<(), Exit> {
     let Some(name) = context.bytes(0) else {
@@ -215,7 +214,7 @@ async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lea
     result.map_err(|(message, status)| Exit::new(status, message))
 }
 
-pub const ELECT: Run = |context| Box::pin(elect(context));
+pub(crate) const ELECT: Run = |context| Box::pin(elect(context));
 
 async fn elect(mut context: Context) -> Result<(), Exit> {
     let arguments = "elect takes one election name argument and an optional proposal argument";

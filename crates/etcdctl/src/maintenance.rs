@@ -10,7 +10,7 @@ use crate::exit::{ERROR, Exit, error_text};
 use crate::progress::Progress;
 use crate::{Context, Run, print};
 
-pub const ALARM_LIST: Run = |context| Box::pin(alarm_list(context));
+pub(crate) const ALARM_LIST: Run = |context| Box::pin(alarm_list(context));
 
 async fn alarm_list(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "alarm list command accepts no arguments")?;
@@ -19,7 +19,7 @@ async fn alarm_list(mut context: Context) -> Result<(), Exit> {
     session.printer().alarms(&response)
 }
 
-pub const ALARM_DISARM: Run = |context| Box::pin(alarm_disarm(context));
+pub(crate) const ALARM_DISARM: Run = |context| Box::pin(alarm_disarm(context));
 
 async fn alarm_disarm(mut context: Context) -> Result<(), Exit> {
     context.expect(0, "alarm disarm command accepts no arguments")?;
@@ -37,7 +37,7 @@ async fn alarm_disarm(mut context: Context) -> Result<(), Exit> {
     session.printer().alarms(&disarmed)
 }
 
-pub const DEFRAG: Run = |context| Box::pin(defrag(context));
+pub(crate) const DEFRAG: Run = |context| Box::pin(defrag(context));
 
 async fn defrag(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;

@@ -8,13 +8,13 @@ use crate::print::to_stderr;
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// A terminal line that is overwritten with each update.
-pub struct Progress {
+pub(crate) struct Progress {
     on_terminal: bool,
     last_shown: Option<Instant>,
 }
 
 impl Progress {
-    pub fn new() -> Progress {
+    pub(crate) fn new() -> Progress {
         Progress {
             on_terminal: stderr().is_terminal(),
             last_shown: None,
@@ -22,12 +22,12 @@ impl Progress {
     }
 
     /// Whether stderr is a terminal.
-    pub fn is_shown(&self) -> bool {
+    pub(crate) fn is_shown(&self) -> bool {
         self.on_terminal
     }
 
     /// Updates the line, at most once per `INTERVAL`.
-    pub fn show(&mut self, text: impl FnOnce() -> String) {
+    pub(crate) fn show(&mut self, text: impl FnOnce() -> String) {
         if !self.on_terminal || self.last_shown.is_some_and(|last_shown| last_shown.elapsed() < INTERVAL) {
             return;
         }

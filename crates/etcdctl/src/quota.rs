@@ -22,11 +22,11 @@ use crate::print::{self, Format, Printer};
 use crate::settings::Session;
 use crate::{Context, Run};
 
-pub const SET: Run = |context| Box::pin(set(context));
-pub const LIST: Run = |context| Box::pin(list(context));
-pub const REMOVE: Run = |context| Box::pin(remove(context));
+pub(crate) const SET: Run = |context| Box::pin(set(context));
+pub(crate) const LIST: Run = |context| Box::pin(list(context));
+pub(crate) const REMOVE: Run = |context| Box::pin(remove(context));
 /// A script with a mistyped subcommand must not succeed.
-pub const UNKNOWN: Run = |_| {
+pub(crate) const UNKNOWN: Run = |_| {
     let text = "etcdctl quota needs a subcommand: set, list or remove";
     Box::pin(std::future::ready(Err(Exit::arguments(text))))
 };

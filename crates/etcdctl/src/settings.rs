@@ -9,8 +9,7 @@ use compat::cobra::{Kind, Values};
 use compat::strconv::quote;
 use compat::zap::{Level, field};
 use compat::{errno, table};
-use dial::tls::{ClientConfig, FileError, Files};
-use dial::{Endpoint, TlsConnector, srv};
+use dial::{ClientConfig, Endpoint, FileError, TlsConnector, TlsFiles, srv};
 
 use crate::dialler::Dialler;
 use crate::exit::{CONNECTION, ERROR, Exit, error_text};
@@ -22,13 +21,13 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const PREFIX: &str = "ETCDCTL_";
 /// The variables that `watch` reads besides those of the flags: its key and its range end.
-pub const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+pub(crate) const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 /// The default of `--max-request-bytes`.
 const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
 /// The global settings, from which clients are created.
 #[derive(Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub endpoints: Vec<String>,
     pub command_timeout: Duration,
     pub dial_timeout: Duration,
@@ -42,8 +41,8 @@ pub struct Settings {
 
 /// The TLS flags, of the source or of a mirror's destination.
 #[derive(Clone, Debug, Default)]
-pub struct Security {
-    pub files: Files,
+pub(crate) struct Security {
+    pub files: TlsFiles,
     /// `--insecure-transport`: endpoints without a scheme use no TLS, unless another TLS setting is given.
     pub insecure: bool,
     /// The name that server certificates must match; empty means the endpoint's host.
@@ -54,7 +53,7 @@ pub struct Security {
 
 /// The client's credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Login {
+pub(crate) enum Login {
     #[default]
     Anonymous,
     Password(String, String),
@@ -63,7 +62,7 @@ pub enum Login {
 }
 
 /// A logged-in client and its settings.
-pub struct Session {
+pub(crate) struct Session {
     /// Has no request timeout. [`Session::timed_client`] adds one.
     pub client: Client,
     pub settings: Settings,
@@ -71,11 +70,11 @@ pub struct Session {
 
 impl Session {
     /// A client with `--command-timeout` as its request timeout.
-    pub fn timed_client(&self) -> Client {
+    pub(crate) fn timed_client(&self) -> Client {
         self.client.with_timeout(Some(self.settings.command_timeout))
     }
 
-    pub fn printer(&self) -> &Printer {
+    pub(crate) fn printer(&self) -> &Printer {
         &self.settings.printer
     }
 }
@@ -85,13 +84,13 @@ impl Context {
     ///
     /// # Errors
     /// A flag, a variable or a TLS file is invalid, or the login failed.
-    pub async fn connect(&mut self) -> Result<Session, Exit> {
+    pub(crate) async fn connect(&mut self) -> Result<Session, Exit> {
         Settings::read(self, &[])?.connect().await
     }
 
     /// Removes the client's request timeout unless `--command-timeout` was given. For requests that scan the whole
     /// database, which can take longer than the default.
-    pub fn without_default_timeout(&self, client: Client) -> Client {
+    pub(crate) fn without_default_timeout(&self, client: Client) -> Client {
         if self.flags.given("command-timeout") {
             client
         } else {
@@ -106,7 +105,7 @@ impl Settings {
     ///
     /// # Errors
     /// A setting is invalid. They are checked in the same order as in etcd's etcdctl.
-    pub fn read(context: &mut Context, variables: &[&str]) -> Result<Settings, Exit> {
+    pub(crate) fn read(context: &mut Context, variables: &[&str]) -> Result<Settings, Exit> {
         let flags = &mut context.flags;
         apply_environment(flags, variables)?;
         if flags.flag("debug") {
@@ -117,7 +116,7 @@ impl Settings {
             "" if flags.given(name) => Err(Exit::arguments(format!("empty string is passed to --{name} option"))),
             path => Ok(path.to_owned()),
         };
-        let files = Files {
+        let files = TlsFiles {
             cert: file("cert")?,
             key: file("key")?,
             authorities: file("cacert")?,
@@ -158,7 +157,7 @@ impl Settings {
     ///
     /// # Errors
     /// As `client` and `log_in`.
-    pub async fn connect(self) -> Result<Session, Exit> {
+    pub(crate) async fn connect(self) -> Result<Session, Exit> {
         let client = self.client(&self.endpoints, "etcd-client")?;
         self.log_in(&client)
             .await
@@ -174,10 +173,10 @@ impl Settings {
             server_name,
             ..
         } = &self.security;
-        !insecure || !server_name.is_empty() || *files != Files::default()
+        !insecure || !server_name.is_empty() || *files != TlsFiles::default()
     }
 
-    pub fn endpoint(&self, text: &str) -> Endpoint {
+    pub(crate) fn endpoint(&self, text: &str) -> Endpoint {
         dialler::endpoint(text, self.uses_tls())
     }
 
@@ -185,7 +184,7 @@ impl Settings {
     ///
     /// # Errors
     /// The TLS files or the server name are invalid.
-    pub fn dialler(&self, protocol: &str, is_tls: bool) -> Result<Dialler, Exit> {
+    pub(crate) fn dialler(&self, protocol: &str, is_tls: bool) -> Result<Dialler, Exit> {
         let Security {
             files,
             server_name,
@@ -213,7 +212,7 @@ impl Settings {
                 };
                 let name = match server_name.as_str() {
                     "" => None,
-                    name => Some(dial::tls::name(name).map_err(Exit::arguments)?),
+                    name => Some(dial::server_name(name).map_err(Exit::arguments)?),
                 };
                 Some(TlsConnector::with_alpn(protocol, config, name))
             }
@@ -230,7 +229,7 @@ impl Settings {
     ///
     /// # Errors
     /// An endpoint or a TLS file is invalid.
-    pub fn client(&self, endpoints: &[String], logger: &'static str) -> Result<Client, Exit> {
+    pub(crate) fn client(&self, endpoints: &[String], logger: &'static str) -> Result<Client, Exit> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| self.endpoint(text)).collect();
         let dialler = self.dialler("h2", parsed.iter().any(|endpoint| endpoint.is_tls))?;
         check_endpoints(endpoints)?;
@@ -256,7 +255,7 @@ impl Settings {
     ///
     /// # Errors
     /// The Authenticate call failed.
-    pub async fn log_in(&self, client: &Client) -> Result<(), Status> {
+    pub(crate) async fn log_in(&self, client: &Client) -> Result<(), Status> {
         match &self.login {
             Login::Anonymous => {}
             Login::Token(token) => client.set_token(Some(token)),
@@ -277,7 +276,7 @@ impl Settings {
 ///
 /// # Errors
 /// The password cannot be read.
-pub fn login(user: &str, password: &str, prompt: &str) -> Result<Login, Exit> {
+pub(crate) fn login(user: &str, password: &str, prompt: &str) -> Result<Login, Exit> {
     let (name, password) = match (user, password) {
         ("", _) => return Ok(Login::Anonymous),
         (user, "") => match user.split_once(':') {
@@ -292,7 +291,7 @@ pub fn login(user: &str, password: &str, prompt: &str) -> Result<Login, Exit> {
     })
 }
 
-pub fn file_error_text(error: &FileError) -> String {
+pub(crate) fn file_error_text(error: &FileError) -> String {
     match error {
         FileError::Open(path, error) => errno::at_path("open", path.as_ref(), error),
         FileError::Content(text) => text.clone(),
@@ -323,7 +322,7 @@ fn check_endpoints(endpoints: &[String]) -> Result<(), Exit> {
 
 /// Sets flags from `ETCDCTL_*` variables. A variable whose flag is also given is an error; an unknown one logs a
 /// warning.
-pub fn apply_environment(flags: &mut Values, extra_variables: &[&str]) -> Result<(), Exit> {
+pub(crate) fn apply_environment(flags: &mut Values, extra_variables: &[&str]) -> Result<(), Exit> {
     let inherited: Vec<(&'static str, Kind, String)> = flags
         .inherited()
         .iter()

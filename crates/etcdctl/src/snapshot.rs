@@ -33,7 +33,7 @@ const MAX_QUEUED_CHUNKS: usize = 256;
 /// The file is synced after each this many bytes.
 const SYNC_INTERVAL_BYTES: usize = 8 << 20;
 
-pub const SAVE: Run = |context| Box::pin(save(context));
+pub(crate) const SAVE: Run = |context| Box::pin(save(context));
 
 async fn save(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "snapshot save expects one argument <filename>")?;
@@ -104,8 +104,8 @@ async fn download(
     Ok(())
 }
 
-pub const RESTORE: Run = |context| Box::pin(std::future::ready(run_etcdutl(context, etcdutl::commands::run_restore)));
-pub const STATUS: Run = |context| Box::pin(std::future::ready(run_etcdutl(context, etcdutl::commands::run_status)));
+pub(crate) const RESTORE: Run = |context| Box::pin(std::future::ready(run_etcdutl(context, etcdutl::run_restore)));
+pub(crate) const STATUS: Run = |context| Box::pin(std::future::ready(run_etcdutl(context, etcdutl::run_status)));
 
 fn run_etcdutl(
     mut context: Context,
@@ -297,7 +297,7 @@ impl PartFile {
 }
 
 /// Writes a file atomically, with mode 0600.
-pub fn write_file(path: &Path, content: &[u8]) -> Result<(), Exit> {
+pub(crate) fn write_file(path: &Path, content: &[u8]) -> Result<(), Exit> {
     let mut part = PartFile::create(path)?;
     let written = part.file.as_mut().map_or(Ok(()), |file| file.write_all(content));
     written.map_err(|error| failed(errno::at_path("write", &part.path, &error)))?;

@@ -15,7 +15,7 @@ const PROMPT_CANCELLED: i32 = 255;
 ///
 /// # Errors
 /// Stdin cannot be read, the input is not UTF-8, or the user cancels.
-pub fn prompt_password(prompt: &str) -> Result<String, Exit> {
+pub(crate) fn prompt_password(prompt: &str) -> Result<String, Exit> {
     print::out(prompt.as_bytes());
     let echo_guard = EchoGuard::new();
     let line = read_until(|_, byte| byte == b'\n' || echo_guard.check_cancel_key(byte));
@@ -38,7 +38,7 @@ fn password(bytes: Vec<u8>) -> Result<String, Exit> {
 ///
 /// # Errors
 /// The word is not UTF-8.
-pub fn first_word() -> Result<String, Exit> {
+pub(crate) fn first_word() -> Result<String, Exit> {
     let has_begun = |read: &[u8]| !read.trim_ascii_start().is_empty();
     let text = read_until(|read, byte| byte == b'\n' || byte.is_ascii_whitespace() && has_begun(read));
     password(text.unwrap_or_default().trim_ascii().to_vec())

@@ -16,7 +16,7 @@ static OPERATIONS: Command<Run> = Command {
     ..Command::new("", "")
 };
 
-pub const TXN: Run = |context| Box::pin(txn(context));
+pub(crate) const TXN: Run = |context| Box::pin(txn(context));
 
 async fn txn(mut context: Context) -> Result<(), Exit> {
     if !context.arguments.is_empty() {

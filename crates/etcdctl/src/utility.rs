@@ -5,7 +5,7 @@ use compat::cobra;
 use crate::exit::Exit;
 use crate::{Context, ROOT, Run, print};
 
-pub const VERSION: Run = |_| {
+pub(crate) const VERSION: Run = |_| {
     let version = api::SERVER_VERSION;
     let minor = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
     let quorate = api::release::version_line();
@@ -13,7 +13,7 @@ pub const VERSION: Run = |_| {
     Box::pin(std::future::ready(Ok(())))
 };
 
-pub const COMPLETION: Run = |context| Box::pin(std::future::ready(completion(&context)));
+pub(crate) const COMPLETION: Run = |context| Box::pin(std::future::ready(completion(&context)));
 
 fn completion(context: &Context) -> Result<(), Exit> {
     let shell = context.text(0)?;
@@ -23,7 +23,7 @@ fn completion(context: &Context) -> Result<(), Exit> {
     Ok(())
 }
 
-pub const OPTIONS: Run = |_| {
+pub(crate) const OPTIONS: Run = |_| {
     let text = format!("The following options can be passed to any command:\n\n{}", ROOT.list_persistent());
     print::out(text.as_bytes());
     Box::pin(std::future::ready(Ok(())))

@@ -9,8 +9,7 @@ use api::Error;
 use api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::watch::ReadAhead;
-use client::{Client, Watch};
+use client::{Client, ReadAhead, Watch};
 use compat::cobra::Command;
 use compat::errno;
 use compat::output::to_stderr;
@@ -91,7 +90,7 @@ fn parse_spec(context: &Context, environment: &[OsString]) -> Result<WatchSpec, 
     })
 }
 
-pub const WATCH: Run = |context| Box::pin(watch(context));
+pub(crate) const WATCH: Run = |context| Box::pin(watch(context));
 
 async fn watch(mut context: Context) -> Result<(), Exit> {
     let environment = from_environment()?;
@@ -176,7 +175,7 @@ async fn run_for_each(response: &WatchResponse, command: &[OsString]) -> Result<
 ///
 /// # Errors
 /// Go's error text, and the exit status.
-pub async fn run_process(mut process: Process) -> Result<(), (String, i32)> {
+pub(crate) async fn run_process(mut process: Process) -> Result<(), (String, i32)> {
     let name = process.get_program().to_string_lossy().into_owned();
     process.stdin(Stdio::null());
     let result = tokio::task::spawn_blocking(move || process.status()).await;

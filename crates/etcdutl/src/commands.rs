@@ -12,11 +12,10 @@ use ::backup::Target;
 use compat::cobra::{self, Arguments, Command, Flag, Kind, SHELLS, Values};
 use compat::output;
 use compat::zap::{Level, field};
-use world::DynDisk;
-use world::os::OsDisk;
+use world::{DynDisk, OsDisk};
 
 use crate::print::{self, Format};
-use crate::recover::{self, Recover, recover_with};
+use crate::recover::{self, Recover, recover};
 use crate::restore::{Restore, restore};
 use crate::{Failure, defrag, disk_test, files, hashkv, log, migrate, status};
 
@@ -346,7 +345,7 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     match snapshot.to_str().is_some_and(Target::is_url) {
         true => backups::run_restore(request, flags),
         false if flags.given("start-revision") => Err(Failure::arguments("--start-revision needs a backup's URL")),
-        false => restore(&disk(), &request, log::line).map(drop),
+        false => restore(&disk(), &request, log::log_line).map(drop),
     }?;
     Ok(String::new())
 }
@@ -373,7 +372,7 @@ fn run_usage(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
 fn wait_for_lock(database: &Path, flags: &Values) {
     let timeout = flags.duration("timeout").to_std();
     files::wait_until_unlocked(&disk(), database, timeout, || {
-        log::line(
+        log::log_line(
             Level::Info,
             "waiting for the database lock",
             &[field("path", database.display().to_string()), field("timeout", timeout)],
@@ -391,14 +390,14 @@ fn run_hashkv(arguments: &[OsString], flags: &Values) -> Result<String, Failure>
 fn run_defrag(_: &[OsString], flags: &Values) -> Result<String, Failure> {
     let data_dir = Path::new(flags.text("data-dir"));
     wait_for_lock(&files::database_of(data_dir), flags);
-    defrag::defrag(&disk(), data_dir, log::line)?;
+    defrag::defrag(&disk(), data_dir, log::log_line)?;
     Ok(String::new())
 }
 
 fn run_migrate(_: &[OsString], flags: &Values) -> Result<String, Failure> {
     let data_dir = Path::new(flags.text("data-dir"));
     wait_for_lock(&files::database_of(data_dir), flags);
-    migrate::migrate(&disk(), data_dir, flags.text("target-version"), flags.flag("force"), log::line)?;
+    migrate::migrate(&disk(), data_dir, flags.text("target-version"), flags.flag("force"), log::log_line)?;
     Ok(String::new())
 }
 
@@ -414,7 +413,7 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         output_dir: path(flags.text("output-dir")),
         bump_revision: flags.uint("bump-revision"),
     };
-    let options = recover::Options {
+    let options = recover::RecoverOptions {
         wal_dir: path(flags.text("wal-dir")),
         compare_wal_dirs: flags.list("compare-wal-dir").iter().map(PathBuf::from).collect(),
         name: Some(flags.text("name").to_owned()).filter(|name| !name.is_empty()),
@@ -422,14 +421,17 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
         ignores_backup: flags.flag("ignore-backup"),
     };
-    world::os::read_errors::survive_read_errors()
-        .map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
+    world::survive_read_errors().map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
     match flags.text("from-backup") {
         "" if flags.given("from-backup") => Err(Failure::arguments("--from-backup needs a backup's URL")),
-        "" => recover_with(&disk(), &request, &options, log::line),
-        url => {
-            recover::from_backup::recover(&disk(), &request, &options, &backups::url(url.as_ref(), flags), log::line)
-        }
+        "" => recover(&disk(), &request, &options, log::log_line),
+        url => recover::from_backup::recover(
+            &disk(),
+            &request,
+            &options,
+            &backups::url(url.as_ref(), flags),
+            log::log_line,
+        ),
     }
 }
 

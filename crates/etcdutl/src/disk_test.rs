@@ -16,13 +16,13 @@ use crate::Failure;
 const WRITE_BYTES: usize = 2300;
 const WRITES: usize = 10_000;
 /// etcd's guidance for the 99th percentile.
-pub const LIMIT_MS: f64 = 10.0;
+pub(crate) const LIMIT_MS: f64 = 10.0;
 /// The magic numbers of tmpfs and ramfs.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 #[derive(Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Latencies {
+pub(crate) struct Latencies {
     pub syncs: usize,
     pub p50_ms: f64,
     pub p90_ms: f64,
@@ -48,7 +48,7 @@ impl Latencies {
 }
 
 /// Writes to a file without a name, so that nothing remains even if the process is killed.
-pub fn measure(directory: &Path, max_duration: Duration) -> Result<Latencies, Failure> {
+pub(crate) fn measure(directory: &Path, max_duration: Duration) -> Result<Latencies, Failure> {
     let failed = |action: &str, error: io::Error| Failure::new(errno::at_path(action, directory, &error));
     let mut file = tempfile::tempfile_in(directory).map_err(|error| {
         failed("open", error).advise("Name an existing directory that you can write to, on the volume of the WAL")

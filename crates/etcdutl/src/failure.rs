@@ -24,7 +24,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn new(text: impl Into<String>) -> Failure {
+    pub(crate) fn new(text: impl Into<String>) -> Failure {
         Failure {
             status: ERROR,
             text: text.into(),
@@ -32,14 +32,14 @@ impl Failure {
         }
     }
 
-    pub fn arguments(text: impl Into<String>) -> Failure {
+    pub(crate) fn arguments(text: impl Into<String>) -> Failure {
         Failure {
             status: ARGUMENTS,
             ..Failure::new(text)
         }
     }
 
-    pub fn format(text: impl Into<String>) -> Failure {
+    pub(crate) fn format(text: impl Into<String>) -> Failure {
         Failure {
             status: FORMAT,
             ..Failure::new(text)
@@ -47,7 +47,7 @@ impl Failure {
     }
 
     /// For a failure on which etcd's etcdutl panics with this text.
-    pub fn panic(text: impl Into<String>) -> Failure {
+    pub(crate) fn panic(text: impl Into<String>) -> Failure {
         Failure {
             status: PANIC,
             ..Failure::new(text)
@@ -55,7 +55,7 @@ impl Failure {
     }
 
     #[must_use]
-    pub fn advise(self, advice: impl Into<String>) -> Failure {
+    pub(crate) fn advise(self, advice: impl Into<String>) -> Failure {
         Failure {
             advice: Some(advice.into()),
             ..self

@@ -20,17 +20,17 @@ const ACCEPT_DAMAGE: &str = "Start this member if its damage is gone or it can r
     member's data or a backup. To accept the damaged data as valid, delete member/checksums and member/quarantine in its data directory";
 
 /// The database of a data directory.
-pub fn database_of(data_dir: &Path) -> PathBuf {
+pub(crate) fn database_of(data_dir: &Path) -> PathBuf {
     data_dir.join("member/snap/db")
 }
 
 /// The UID that owns a file or directory, if it exists.
-pub fn owner(path: &Path) -> Option<u32> {
+pub(crate) fn owner(path: &Path) -> Option<u32> {
     std::fs::metadata(path).map(|found| found.uid()).ok()
 }
 
 /// A file's size in bytes. A missing file fails with etcd's message.
-pub fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
+pub(crate) fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
     let found = disk.open(path, OpenMode::Read).and_then(|file| file.len());
     found.map_err(|error| {
         let action = if error.kind() == ErrorKind::NotFound { "stat" } else { "open" };
@@ -39,7 +39,7 @@ pub fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
 }
 
 /// Opens a database read-only: a member's, or a snapshot with its trailing hash.
-pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
+pub(crate) fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
     if stat(disk, path)? == 0 {
         // A backup job on a full disk leaves an empty file. Go tries to initialize a database in it, and reports "bad
         // file descriptor".
@@ -53,7 +53,7 @@ pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
 }
 
 /// Fails if a member holds the database's lock.
-pub fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
+pub(crate) fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
     let options = Options {
         read_only: true,
         ..Options::default()
@@ -65,8 +65,8 @@ pub fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
 }
 
 /// Fails if a data directory's database is known to be damaged. A tool's output has no checksums, and would hide that.
-pub fn check_undamaged(disk: &DynDisk, data_dir: &Path) -> Result<(), Failure> {
-    let Some(damage) = lifecycle::bootstrap::repair::known_damage(disk, data_dir) else {
+pub(crate) fn check_undamaged(disk: &DynDisk, data_dir: &Path) -> Result<(), Failure> {
+    let Some(damage) = lifecycle::known_damage(disk, data_dir) else {
         return Ok(());
     };
     Err(Failure::new(format!("{} is damaged: {damage}", database_of(data_dir).display())).advise(ACCEPT_DAMAGE))
@@ -74,7 +74,7 @@ pub fn check_undamaged(disk: &DynDisk, data_dir: &Path) -> Result<(), Failure> {
 
 /// Waits while a member holds the database, as one that is shutting down does. A zero timeout waits forever, as in
 /// bbolt. The command's own open reports a lock that remains.
-pub fn wait_until_unlocked(disk: &DynDisk, path: &Path, timeout: Duration, on_wait: impl FnOnce()) {
+pub(crate) fn wait_until_unlocked(disk: &DynDisk, path: &Path, timeout: Duration, on_wait: impl FnOnce()) {
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let (started, mut on_wait) = (Instant::now(), Some(on_wait));
     while check_unlocked(disk, path).is_err() && (timeout.is_zero() || started.elapsed() < timeout) {
@@ -86,7 +86,7 @@ pub fn wait_until_unlocked(disk: &DynDisk, path: &Path, timeout: Duration, on_wa
 }
 
 /// Converts an error from opening a database to etcd's message, with advice.
-pub fn open_failure(error: &OpenError, path: &Path) -> Failure {
+pub(crate) fn open_failure(error: &OpenError, path: &Path) -> Failure {
     let file = path.display();
     match error {
         OpenError::Locked => in_use(path),
@@ -112,7 +112,7 @@ pub fn open_failure(error: &OpenError, path: &Path) -> Failure {
 }
 
 /// As [`open_failure`], for an error of `Backend::open`.
-pub fn backend_open_failure(error: &BackendError, path: &Path) -> Failure {
+pub(crate) fn backend_open_failure(error: &BackendError, path: &Path) -> Failure {
     match error {
         BackendError::Open(error) => open_failure(error, path),
         error => Failure::new(format!("{}: {error}", path.display())),
@@ -120,7 +120,7 @@ pub fn backend_open_failure(error: &BackendError, path: &Path) -> Failure {
 }
 
 fn in_use(path: &Path) -> Failure {
-    let holder = world::os::holder(path).unwrap_or_else(|| "another process".to_owned());
+    let holder = world::lock_holder(path).unwrap_or_else(|| "another process".to_owned());
     Failure::new(format!("{} is in use by {holder}", path.display()))
         .advise("Stop that member first. For a running member, use etcdctl defrag, endpoint hashkv or snapshot save")
 }
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn waits_until_unlocked_or_timed_out() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), dir.path().join("db"));
+        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::OsDisk::default()), dir.path().join("db"));
         let member = backend::Backend::open(&disk, &path, backend::Options::default()).unwrap();
         wait_until_unlocked(&disk, &path, Duration::from_millis(1), || {});
         assert!(check_unlocked(&disk, &path).is_err());

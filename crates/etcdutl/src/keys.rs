@@ -20,7 +20,7 @@ impl Keys {
     /// # Errors
     /// The file is not an intact snapshot or database.
     pub fn open(path: &Path) -> Result<Keys, Failure> {
-        let disk: DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+        let disk: DynDisk = std::sync::Arc::new(world::OsDisk::default());
         let size = files::stat(&disk, path)?;
         check_hash(&disk, path, size)?;
         crate::status::check_pages(&files::open_to_read(&disk, path)?.begin_read())?;
@@ -37,7 +37,7 @@ impl Keys {
     }
 
     /// The size of the data with this prefix, in the rows of `etcdctl top`.
-    pub fn space(&self, prefix: &[u8]) -> SpaceResponse {
+    pub(crate) fn space(&self, prefix: &[u8]) -> SpaceResponse {
         self.store.space(prefix, compat::strconv::escape)
     }
 

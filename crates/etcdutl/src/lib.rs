@@ -17,21 +17,33 @@
 //! | `files` | opens database files, and explains why one cannot be opened |
 //! | `print`, `progress`, `log` | output formats, the progress line and log lines |
 
-pub mod backup;
+mod backup;
 mod cluster;
-pub mod commands;
-pub mod defrag;
+mod commands;
+mod defrag;
 mod disk_test;
 mod failure;
 mod files;
-pub mod hashkv;
-pub mod keys;
-pub mod log;
-pub mod migrate;
-pub mod print;
-pub mod progress;
-pub mod recover;
-pub mod restore;
-pub mod status;
+mod hashkv;
+mod keys;
+mod log;
+mod migrate;
+mod print;
+mod progress;
+mod recover;
+mod restore;
+mod status;
 
+pub use backup::{Changes, Reached, Until, backup_changes, export_backup, list_backups, verify_backup, verify_target};
+pub use commands::{ETCDUTL, RESTORE_FLAGS, Run, main, run_restore, run_status};
+pub use defrag::defrag;
 pub use failure::Failure;
+pub use hashkv::hashkv;
+pub use keys::Keys;
+pub use log::{log_line, log_nowhere};
+pub use migrate::migrate;
+pub use print::{Format, printable, shell_word};
+pub use recover::identity::{data_dir_identity, ends_with_removal};
+pub use recover::{Recover, RecoverOptions, recover};
+pub use restore::{Restore, restore, restore_backup};
+pub use status::{Status, status};

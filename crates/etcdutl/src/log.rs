@@ -6,18 +6,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use compat::zap::{Entry, Field, Level, console_line};
 
-/// Receives the library's log lines: [`line`] or [`nowhere`].
-pub type Logger = compat::initial_cluster::LogFn;
+/// Receives the library's log lines: [`log_line`] or [`log_nowhere`].
+pub(crate) type Logger = compat::initial_cluster::LogFn;
 
 /// Writes a log line to stderr.
-pub fn line(level: Level, message: &str, fields: &[Field<'_>]) {
+pub fn log_line(level: Level, message: &str, fields: &[Field<'_>]) {
     let now = SystemTime::now();
     let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let caller = Location::caller();
     let entry = Entry {
         level,
         time: now,
-        offset_seconds: world::os::local_offset_seconds(i64::try_from(seconds).unwrap_or(0)),
+        offset_seconds: world::local_offset_seconds(i64::try_from(seconds).unwrap_or(0)),
         logger: "",
         file: caller.file(),
         line: caller.line(),
@@ -31,4 +31,4 @@ pub fn line(level: Level, message: &str, fields: &[Field<'_>]) {
 }
 
 /// Discards a log line.
-pub fn nowhere(_: Level, _: &str, _: &[Field<'_>]) {}
+pub fn log_nowhere(_: Level, _: &str, _: &[Field<'_>]) {}

@@ -21,7 +21,7 @@ pub enum Format {
 impl Format {
     /// # Errors
     /// The format is unknown or unsupported, with etcd's message.
-    pub fn parse(text: &str) -> Result<Format, Failure> {
+    pub(crate) fn parse(text: &str) -> Result<Format, Failure> {
         match text {
             "simple" => Ok(Format::Simple),
             "json" => Ok(Format::Json),
@@ -85,7 +85,7 @@ pub(crate) fn disk_test(latencies: &Latencies, format: Format) -> String {
 }
 
 /// The output of `snapshot status`.
-pub fn status(status: &Status, format: Format) -> String {
+pub(crate) fn status(status: &Status, format: Format) -> String {
     let row = Row {
         headings: &["hash", "revision", "total keys", "total size", "version"],
         cells: vec![
@@ -110,7 +110,7 @@ pub fn status(status: &Status, format: Format) -> String {
 }
 
 /// The output of `hashkv`.
-pub fn hashkv(hash: &HashKv, format: Format) -> String {
+pub(crate) fn hashkv(hash: &HashKv, format: Format) -> String {
     #[derive(serde::Serialize)]
     #[serde(rename_all = "camelCase")]
     struct Json {
@@ -139,7 +139,7 @@ pub fn hashkv(hash: &HashKv, format: Format) -> String {
 }
 
 /// The output of `snapshot usage`.
-pub fn usage(space: &SpaceResponse, format: Format) -> String {
+pub(crate) fn usage(space: &SpaceResponse, format: Format) -> String {
     const HEADINGS: [&str; 4] = ["KEYS", "LIVE", "HISTORY", "PREFIX"];
     let other = space.other.iter().filter(|other| other.live_bytes + other.history_bytes > 0);
     let named = space
@@ -184,5 +184,5 @@ pub fn printable(key: &[u8]) -> String {
 
 /// Quotes a word, if necessary, for a command that an operator pastes into a shell.
 pub fn shell_word(word: impl std::fmt::Display) -> String {
-    lifecycle::bootstrap::assessment::shell_word(word)
+    lifecycle::shell_word(word)
 }

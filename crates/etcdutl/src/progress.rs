@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// A terminal line that is overwritten with each update, at most every 200 ms.
-pub struct Progress {
+pub(crate) struct Progress {
     label: &'static str,
     on_terminal: bool,
     last_shown: Option<Instant>,
 }
 
 impl Progress {
-    pub fn new(label: &'static str) -> Progress {
+    pub(crate) fn new(label: &'static str) -> Progress {
         Progress {
             label,
             on_terminal: stderr().is_terminal(),
@@ -22,12 +22,12 @@ impl Progress {
     }
 
     /// Shows `done` as a percentage of `total`.
-    pub fn show(&mut self, done: u64, total: u64) {
+    pub(crate) fn show(&mut self, done: u64, total: u64) {
         self.update(|| format!("{} %", done.saturating_mul(100) / total.max(1)));
     }
 
     /// Shows a number of bytes, for work whose total is unknown.
-    pub fn show_amount(&mut self, done: u64) {
+    pub(crate) fn show_amount(&mut self, done: u64) {
         self.update(|| compat::sizes::text(done));
     }
 

@@ -15,7 +15,7 @@ fn allows(list: &BTreeSet<String>, name: &str) -> bool {
 
 impl Access {
     /// The value of `Access-Control-Allow-Origin` for a request, if it gets one.
-    pub fn allowed_origin(&self, origin: Option<&str>) -> Option<String> {
+    pub(crate) fn allowed_origin(&self, origin: Option<&str>) -> Option<String> {
         if allows(&self.origins, "*") {
             return Some("*".to_owned());
         }
@@ -23,7 +23,7 @@ impl Access {
     }
 
     /// Whether a plaintext request for `host` is allowed. `host` is the `Host` header, which may include a port.
-    pub fn host_allowed(&self, host: &str) -> bool {
+    pub(crate) fn host_allowed(&self, host: &str) -> bool {
         allows(&self.hosts, host_name(host))
     }
 }

@@ -9,15 +9,15 @@ use http2::{Body, BoxError};
 use tokio::sync::mpsc;
 
 /// Feeds a [`channel`] body. An error aborts the response; its text is for the log and never reaches the client.
-pub type ChunkSender = mpsc::Sender<Result<Bytes, BoxError>>;
+pub(crate) type ChunkSender = mpsc::Sender<Result<Bytes, BoxError>>;
 
 /// A body without `Content-Length`, which is how Go sends a response that exceeds its buffer.
-pub fn chunked(bytes: impl Into<Bytes>) -> Body {
+pub(crate) fn chunked(bytes: impl Into<Bytes>) -> Body {
     Body::stream(Chunked(Some(bytes.into())))
 }
 
 /// A streaming body that ends when the sender is dropped.
-pub fn channel(capacity: usize) -> (ChunkSender, Body) {
+pub(crate) fn channel(capacity: usize) -> (ChunkSender, Body) {
     let (sender, receiver) = mpsc::channel(capacity);
     (sender, Body::stream(Channel(receiver)))
 }

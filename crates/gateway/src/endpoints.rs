@@ -22,7 +22,10 @@ pub(super) fn version(http: &Http, request: &Request<()>) -> Response<Body> {
     if let Some(rejection) = response::reject_unless_get(request) {
         return rejection;
     }
-    response::ok("application/json", Body::full(version_json(&http.member.versions())))
+    response::ok(
+        "application/json",
+        Body::full(version_json(api::SERVER_VERSION, &http.member.versions())),
+    )
 }
 
 pub(super) fn diagnostics(http: &Http, request: &Request<()>) -> Response<Body> {
@@ -32,13 +35,8 @@ pub(super) fn diagnostics(http: &Http, request: &Request<()>) -> Response<Body> 
     })
 }
 
-/// The body of `/version` on client listeners.
-pub fn version_json(versions: &Versions) -> String {
-    version_json_as(api::SERVER_VERSION, versions)
-}
-
 /// The body of `/version`, with `server` as this member's version.
-pub fn version_json_as(server: &str, versions: &Versions) -> String {
+pub fn version_json(server: &str, versions: &Versions) -> String {
     format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
         quoted(server),
@@ -52,7 +50,7 @@ pub(super) async fn debug_vars(http: &Http, request: &Request<()>) -> Response<B
     if let Some(rejection) = response::reject_unless_get(request) {
         return rejection;
     }
-    let raft_status = http.member.fetch_raft_status().await;
+    let raft_status = http.member.raft_status().await;
     let cmdline: Vec<String> = http.member.command_line().iter().map(|arg| quoted(arg)).collect();
     let metrics = http.metrics.collect();
     let number = |name: &str| {

@@ -73,7 +73,7 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    pub fn new() -> Arc<Exchange> {
+    pub(crate) fn new() -> Arc<Exchange> {
         Arc::new(Exchange {
             state: Mutex::new(State {
                 stage: Stage::ReadingHeaders,
@@ -88,12 +88,12 @@ impl Exchange {
     }
 
     /// Becomes true when the client closes its write side.
-    pub fn hung_up(&self) -> watch::Receiver<bool> {
+    pub(crate) fn hung_up(&self) -> watch::Receiver<bool> {
         self.hung_up.subscribe()
     }
 
     /// Called when request headers have arrived. `is_complete` means that no body follows.
-    pub fn on_request(&self, is_complete: bool) {
+    pub(crate) fn on_request(&self, is_complete: bool) {
         let mut state = self.state.lock();
         state.stage = if is_complete { Stage::Responding } else { Stage::ReadingBody };
         state.has_unread_body = !is_complete;
@@ -101,7 +101,7 @@ impl Exchange {
     }
 
     /// Called when the request body has been read to its end, or dropped.
-    pub fn on_body_done(&self, is_fully_read: bool) {
+    pub(crate) fn on_body_done(&self, is_fully_read: bool) {
         let mut state = self.state.lock();
         if state.stage == Stage::ReadingBody {
             state.stage = Stage::Responding;
@@ -111,7 +111,7 @@ impl Exchange {
 
     /// Called when a read of the request body is pending. After an EOF, all received bytes have been delivered by then,
     /// so the body is truncated and hyper must see the EOF.
-    pub fn on_body_pending(&self, body_waker: &Waker) {
+    pub(crate) fn on_body_pending(&self, body_waker: &Waker) {
         let mut state = self.state.lock();
         if state.stage != Stage::ReadingBody {
             return;
@@ -125,14 +125,14 @@ impl Exchange {
     }
 
     /// Called when hyper has dropped the response body.
-    pub fn on_response_done(&self) {
+    pub(crate) fn on_response_done(&self) {
         let mut state = self.state.lock();
         if state.stage != Stage::Upgraded {
             state.stage = Stage::Flushing;
         }
     }
 
-    pub fn on_upgrade(&self) {
+    pub(crate) fn on_upgrade(&self) {
         self.state.lock().stage = Stage::Upgraded;
     }
 }
@@ -146,7 +146,7 @@ pub(super) struct TrackedStream<S> {
 }
 
 impl<S> TrackedStream<S> {
-    pub fn new(stream: S, exchange: Arc<Exchange>) -> TrackedStream<S> {
+    pub(crate) fn new(stream: S, exchange: Arc<Exchange>) -> TrackedStream<S> {
         TrackedStream {
             stream,
             exchange,

@@ -212,7 +212,7 @@ impl Cancellation {
     }
 
     /// Waits until the call must be cancelled, and returns its status.
-    pub async fn wait(&mut self) -> Status {
+    pub(crate) async fn wait(&mut self) -> Status {
         let expired = async {
             match self.deadline {
                 Some(deadline) => tokio::time::sleep_until(deadline).await,

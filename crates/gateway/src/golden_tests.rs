@@ -109,8 +109,8 @@ impl StatusSource for Fake {
     fn read(&self, _serializable: bool) -> BoxFuture<Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
-    fn raft_status(&self) -> String {
-        "{}".to_owned()
+    fn raft_status(&self) -> BoxFuture<String> {
+        Box::pin(std::future::ready("{}".to_owned()))
     }
 }
 

@@ -1,12 +1,11 @@
 //! Routing and metrics of gRPC calls, shared by the member and the gRPC proxy.
 
-use api::Code;
-use api::methods::METHODS;
+use api::{Code, METHODS};
 use http2::{CallEvent, MethodId, Route};
 use telemetry::metrics::Metrics;
 
 /// Looks a method up in `METHODS`. Its index there is its `MethodId`.
-pub fn route(service: &str, method: &str) -> Route {
+pub fn grpc_route(service: &str, method: &str) -> Route {
     let mut known_service = false;
     for (number, entry) in METHODS.iter().enumerate() {
         if entry.service != service {
@@ -30,7 +29,7 @@ pub fn route(service: &str, method: &str) -> Route {
 }
 
 /// Records an event of a gRPC or JSON gateway call. `index` is the method's position in `METHODS`.
-pub fn count(metrics: &Metrics, index: usize, event: CallEvent) {
+pub fn count_call(metrics: &Metrics, index: usize, event: CallEvent) {
     let counters = metrics.grpc.at(index);
     match event {
         CallEvent::Started => counters.started(),

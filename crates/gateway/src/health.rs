@@ -79,11 +79,11 @@ pub(super) async fn health(http: &Http, request: &Request<()>) -> Response<Body>
         None => http.metrics.server_health_success.inc(),
         Some(_) => http.metrics.server_health_failures.inc(),
     }
-    verdict(reason.as_deref())
+    health_verdict(reason.as_deref())
 }
 
 /// The response of `/health`: 200 if `reason` is `None`, otherwise 503.
-pub fn verdict(reason: Option<&str>) -> Response<Body> {
+pub fn health_verdict(reason: Option<&str>) -> Response<Body> {
     let mut json = format!("{{\"health\":\"{}\",\"reason\":", reason.is_none()).into_bytes();
     compat::protojson::encode_text(reason.unwrap_or_default(), compat::protojson::Escape::Html, &mut json);
     json.push(b'}');

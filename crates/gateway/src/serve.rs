@@ -32,7 +32,7 @@ type Session = Box<dyn FnOnce(watch::Receiver<bool>) -> BoxFuture<()> + Send>;
 pub(super) struct UpgradeSlot(Arc<Mutex<Option<Session>>>);
 
 impl UpgradeSlot {
-    pub fn set<F: Future<Output = ()> + Send + 'static>(
+    pub(crate) fn set<F: Future<Output = ()> + Send + 'static>(
         &self,
         session: impl FnOnce(watch::Receiver<bool>) -> F + Send + 'static,
     ) {
@@ -44,7 +44,7 @@ impl UpgradeSlot {
 ///
 /// # Errors
 /// The connection failed. Callers log this at debug level.
-pub async fn connection<S>(
+pub(crate) async fn connection<S>(
     http: Arc<dyn Site>,
     kind: ListenerKind,
     peer: Peer,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
-use net::accept::Incoming;
+use net::Incoming;
 use tokio::sync::watch;
 
 use crate::{Body, BoxFuture, ListenerKind, Peer, Site};
@@ -25,7 +25,7 @@ const MARKS: [&str; 4] = [api::STARTING_MARK, "GET /livez", "serializable=true H
 
 /// Waits until the member is ready, or the connection has turned out to be the doctor's or a liveness probe. Returns
 /// false if the connection must give its slot to a newer one.
-pub async fn hold(incoming: &mut Incoming, is_ready: watch::Receiver<bool>) -> bool {
+pub async fn hold_connection(incoming: &mut Incoming, is_ready: watch::Receiver<bool>) -> bool {
     let mut peeks = 0;
     while !*is_ready.borrow() && !MARKS.iter().any(|mark| incoming.has_sent(mark)) {
         peeks += 1;

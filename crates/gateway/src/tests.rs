@@ -105,8 +105,8 @@ impl StatusSource for Fake {
             }
         })
     }
-    fn raft_status(&self) -> String {
-        "{\"id\":\"1\"}".to_owned()
+    fn raft_status(&self) -> BoxFuture<String> {
+        Box::pin(std::future::ready("{\"id\":\"1\"}".to_owned()))
     }
 }
 
@@ -125,6 +125,17 @@ async fn send(http: &Arc<Http>, request: Request<Body>) -> Response<Body> {
 
 async fn text(response: Response<Body>) -> String {
     String::from_utf8(response.into_body().collect(usize::MAX).await.unwrap().to_vec()).unwrap()
+}
+
+impl Http {
+    pub(crate) async fn handle(
+        self: &Arc<Self>,
+        kind: ListenerKind,
+        peer: &Peer,
+        request: Request<Body>,
+    ) -> Response<Body> {
+        crate::routes::handle(self, kind, peer, request).await
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub struct Metadata {
 
 impl Metadata {
     /// Empty metadata for a request from `remote`.
-    pub fn from(remote: Option<SocketAddr>) -> Metadata {
+    pub(crate) fn from(remote: Option<SocketAddr>) -> Metadata {
         Metadata {
             remote,
             ..Metadata::default()
@@ -61,12 +61,8 @@ impl Metadata {
         self.pairs.iter().find(|(n, _)| n == name).map(|(_, v)| v)
     }
 
-    /// The first value for `name`, if it is UTF-8.
-    pub fn text(&self, name: &str) -> Option<&str> {
-        self.get(name).and_then(|v| std::str::from_utf8(v).ok())
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Bytes)> {
+    #[cfg(test)]
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Bytes)> {
         self.pairs.iter().map(|(n, v)| (n.as_str(), v))
     }
 }
@@ -134,14 +130,8 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Reads one key, after a read index unless `serializable`. An authorization failure counts as healthy. The
     /// endpoint prints the error.
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), String>>;
-    /// The value of `raft.status` in `/debug/vars`, in JSON, for a source that has it at hand.
-    fn raft_status(&self) -> String {
-        "null".to_owned()
-    }
-    /// As [`StatusSource::raft_status`], for a source that has to ask for it.
-    fn fetch_raft_status(&self) -> BoxFuture<String> {
-        Box::pin(std::future::ready(self.raft_status()))
-    }
+    /// The value of `raft.status` in `/debug/vars`, in JSON.
+    fn raft_status(&self) -> BoxFuture<String>;
     /// The JSON of `/diagnostics`, which anyone may read; `None` without a recorder.
     fn diagnostics(&self) -> Option<Vec<u8>> {
         None

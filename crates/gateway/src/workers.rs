@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener, Stream};
+use net::{Admission, ConnectionLimiter, Incoming, Listener, Stream};
 use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
@@ -53,18 +53,11 @@ pub struct Workers<S> {
 
 impl<S: http2::Service + Clone> Workers<S> {
     /// Starts `count` threads. Their connections close gracefully once `shutdown` becomes true.
+    /// Each thread first calls `on_start` inside its runtime.
     ///
     /// # Errors
     /// A thread or its runtime cannot be created.
-    pub fn start(count: usize, shutdown: watch::Receiver<bool>) -> io::Result<Workers<S>> {
-        Workers::start_with(count, shutdown, || ())
-    }
-
-    /// As [`Workers::start`]. Each thread first calls `on_start` inside its runtime.
-    ///
-    /// # Errors
-    /// A thread or its runtime cannot be created.
-    pub fn start_with(count: usize, shutdown: watch::Receiver<bool>, on_start: fn()) -> io::Result<Workers<S>> {
+    pub fn start(count: usize, shutdown: watch::Receiver<bool>, on_start: fn()) -> io::Result<Workers<S>> {
         let open = Arc::new(AtomicUsize::new(0));
         let (mut queues, mut runtimes) = (Vec::new(), Vec::new());
         for number in 0..count {
@@ -75,7 +68,7 @@ impl<S: http2::Service + Clone> Workers<S> {
                 .build()?;
             runtimes.push(runtime.handle().clone());
             let (shutdown, open) = (shutdown.clone(), open.clone());
-            host::threads::spawn(&format!("net-{number}"), move || {
+            host::spawn_thread(&format!("net-{number}"), move || {
                 host::mark_event_loop();
                 runtime.block_on(async move {
                     tokio::spawn(keep_short_timer_pending());
@@ -129,7 +122,7 @@ impl<S: http2::Service + Clone> Workers<S> {
             // Cannot fail: a worker runs until its queue's sender is dropped.
             let _ = self.queues[worker].send(connection);
         };
-        accept::accept(listener, limiter, self.shutdown.clone(), dispatch).await;
+        net::accept(listener, limiter, self.shutdown.clone(), dispatch).await;
     }
 
     /// Waits until all connections have closed, for at most `limit`.
@@ -175,7 +168,7 @@ async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: wa
     } = connection;
     if let Some(is_ready) = &is_ready {
         let is_served = tokio::select! {
-            is_served = starting::hold(&mut incoming, is_ready.clone()) => is_served,
+            is_served = starting::hold_connection(&mut incoming, is_ready.clone()) => is_served,
             () = starting::abandoned(Some(is_ready.clone()), shutdown.clone()) => false,
         };
         if !is_served {

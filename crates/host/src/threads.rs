@@ -12,7 +12,7 @@ thread_local! {
     static CURRENT: RefCell<Option<ThreadGroup>> = const { RefCell::new(None) };
 }
 
-/// The threads that one thread has started with [`spawn`], and those that they have started.
+/// The threads that one thread has started with [`spawn_thread`], and those that they have started.
 #[derive(Clone, Default)]
 pub struct ThreadGroup(Arc<Mutex<Vec<JoinHandle<()>>>>);
 
@@ -53,7 +53,7 @@ impl ThreadGroup {
 ///
 /// # Errors
 /// The kernel refuses another thread.
-pub fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
+pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
     let group = CURRENT.with_borrow(Clone::clone);
     let inherited = group.clone();
     let handle = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -88,8 +88,8 @@ mod tests {
         let group = ThreadGroup::enter();
         let (release, released) = std::sync::mpsc::channel::<()>();
         let (started, has_started) = std::sync::mpsc::channel();
-        let parent = move || started.send(spawn("child", move || released.recv().unwrap())).unwrap();
-        spawn("parent", parent).unwrap();
+        let parent = move || started.send(spawn_thread("child", move || released.recv().unwrap())).unwrap();
+        spawn_thread("parent", parent).unwrap();
         has_started.recv().unwrap().unwrap();
         assert!(group.join(Duration::ZERO).unwrap_err().contains(&"child".to_owned()));
         release.send(()).unwrap();

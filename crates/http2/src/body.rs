@@ -39,7 +39,7 @@ impl Body {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
+    pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
         loop {
             match &mut self.0 {
                 Kind::Full(bytes) => return Poll::Ready(bytes.take().map(Ok)),
@@ -74,7 +74,7 @@ impl Body {
     }
 
     /// Whether the body is known to have ended. `false` does not guarantee another chunk.
-    pub fn is_end(&self) -> bool {
+    pub(crate) fn is_end(&self) -> bool {
         match &self.0 {
             Kind::Full(bytes) => bytes.is_none(),
             Kind::Stream(body) => body.is_end_stream(),

@@ -206,7 +206,7 @@ impl MessageReceiver {
     }
 
     /// The polling form of [`MessageReceiver::message`].
-    pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+    pub(crate) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         let mut state = self.shared.state.lock();
         if let Some(message) = state.incoming.pop_front() {
             state.incoming_bytes -= queued_size(&message);
@@ -299,11 +299,6 @@ impl MessageSender {
         self.shared.state.lock().outgoing_bytes
     }
 
-    /// Messages queued and not yet framed.
-    pub fn queued_messages(&self) -> usize {
-        self.shared.state.lock().outgoing.len()
-    }
-
     /// Whether [`MessageSender::send`] would queue a message without waiting.
     pub fn is_ready(&self) -> bool {
         let state = self.shared.state.lock();
@@ -320,7 +315,7 @@ impl MessageSender {
     }
 
     /// The polling form of [`MessageSender::ready`].
-    pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+    pub(crate) fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
         let mut state = self.shared.state.lock();
         if state.closed {
             return Poll::Ready(Err(SendError));

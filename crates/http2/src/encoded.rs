@@ -37,7 +37,7 @@ pub(crate) struct Regenerable {
 
 impl Encoded {
     /// Messages up to this size are stored inline.
-    pub const INLINE: usize = 62;
+    pub(crate) const INLINE: usize = 62;
 
     pub fn empty() -> Encoded {
         Encoded::copy_from(&[])
@@ -262,11 +262,6 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Reserves capacity in [`Builder::buffer`], in bytes.
-    pub fn reserve(&mut self, additional: usize) {
-        self.tail.reserve(additional);
-    }
-
     /// The buffer for small writes (a [`bytes::BufMut`]). Only append to it.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.tail
@@ -291,12 +286,8 @@ impl Builder {
     }
 
     /// Length so far, in bytes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len + self.tail.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     pub fn finish(mut self) -> Encoded {

@@ -15,8 +15,8 @@
 //! - `response_budget`: the process-wide memory budget for unread responses.
 
 mod body;
-pub mod channel;
-pub mod client;
+mod channel;
+mod client;
 mod config;
 mod deadlines;
 mod driver;
@@ -29,7 +29,7 @@ mod loom_model;
 mod output;
 mod ready;
 mod response_budget;
-pub mod server;
+mod server;
 mod service;
 mod status;
 mod streams;
@@ -44,8 +44,9 @@ mod sync {
 
 pub use body::{Body, BoxError, HttpHandler};
 pub use channel::{MessageReceiver, MessageSender, SendError};
+pub use client::{CallError, Client, ClientOptions, connect};
 pub use config::Config;
-pub use encoded::{Builder, Encoded};
+pub use encoded::Encoded;
 pub use response_budget::{
     DEFAULT_RESPONSE_BUDGET, ParkedMessage, Regenerator, is_response_budget_low, set_response_budget, sweep_responses,
     take_unread_response_peak, unread_response_bytes,

@@ -14,13 +14,13 @@ mod ready;
 use ready::{Ready, SlotWaker};
 
 mod sync {
-    pub use loom::sync::atomic::AtomicBool;
+    pub(crate) use loom::sync::atomic::AtomicBool;
 
     #[derive(Default)]
-    pub struct Mutex<T>(loom::sync::Mutex<T>);
+    pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
 
     impl<T> Mutex<T> {
-        pub fn lock(&self) -> loom::sync::MutexGuard<'_, T> {
+        pub(crate) fn lock(&self) -> loom::sync::MutexGuard<'_, T> {
             self.0.lock().unwrap()
         }
     }

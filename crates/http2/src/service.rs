@@ -153,8 +153,4 @@ impl Metadata {
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.fields.iter().map(|(name, value)| (name, value))
     }
-
-    pub fn is_empty(&self) -> bool {
-        self.fields.is_empty()
-    }
 }

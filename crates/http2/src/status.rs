@@ -8,16 +8,16 @@ use std::fmt;
 pub struct Code(pub u8);
 
 impl Code {
-    pub const OK: Code = Code(0);
-    pub const CANCELED: Code = Code(1);
-    pub const UNKNOWN: Code = Code(2);
+    pub(crate) const OK: Code = Code(0);
+    pub(crate) const CANCELED: Code = Code(1);
+    pub(crate) const UNKNOWN: Code = Code(2);
     pub const INVALID_ARGUMENT: Code = Code(3);
-    pub const DEADLINE_EXCEEDED: Code = Code(4);
+    pub(crate) const DEADLINE_EXCEEDED: Code = Code(4);
     pub const RESOURCE_EXHAUSTED: Code = Code(8);
-    pub const UNIMPLEMENTED: Code = Code(12);
+    pub(crate) const UNIMPLEMENTED: Code = Code(12);
     pub const INTERNAL: Code = Code(13);
     pub const UNAVAILABLE: Code = Code(14);
-    pub const UNAUTHENTICATED: Code = Code(16);
+    pub(crate) const UNAUTHENTICATED: Code = Code(16);
 }
 
 /// The code and message of a failed call.

@@ -6,20 +6,20 @@
 use std::time::Duration;
 
 use api::MemberId;
-use member::cluster::Member;
+use member::Member;
 
 use crate::bootstrap::{Config, ExistingCluster, derive_ids};
 use crate::repair::{Obstacle, is_repeat};
 
 /// How long a learner must keep up before it asks for its promotion.
-pub const STABLE_FOR: Duration = Duration::from_secs(10);
+pub(crate) const STABLE_FOR: Duration = Duration::from_secs(10);
 /// An unmounted volume looks empty at every start, so a leader replaces one member only this often in an hour.
 const MAX_REPLACEMENTS: usize = 3;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// What responds at the peer URL of another member of `--initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// Nothing, or a process that has data and does not run as a member.
     Silent,
     /// A process without data that also waits for its peers.
@@ -32,14 +32,14 @@ pub enum Answer {
 
 /// The data of a member that cannot start with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Data {
+pub(crate) enum Data {
     None,
     Unusable { since_last_repair: Option<Duration> },
 }
 
 /// The next step of a member without usable data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Start as an initial member. If `is_first`, no peer has yet, and the backup must hold no history.
     Form { is_first: bool },
     /// Start as the unstarted member that this cluster lists at the peer URL.
@@ -52,7 +52,7 @@ pub enum Step {
 
 /// `answers` has each other member of `--initial-cluster`, by name. If none runs as a member, it must also have any
 /// member that tries to connect: the cluster may have grown beyond that list.
-pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> Step {
+pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> Step {
     let clusters = answers.iter().filter_map(|(_, answer)| match answer {
         Answer::Member(cluster) | Answer::Current(cluster) => Some(cluster),
         _ => None,

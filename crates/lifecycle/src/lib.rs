@@ -4,11 +4,36 @@
 //! Like `member`, this crate reads no clock, starts no thread and opens no file directly. [`bootstrap::open`] builds the
 //! state machines of `member` from a data directory, and [`machine::Lifecycle`] decides when they run.
 
-pub mod bootstrap;
-pub mod join;
-pub mod machine;
-pub mod recheck;
-pub mod removal;
-pub mod repair;
-pub mod scrub;
-pub mod succession;
+mod bootstrap;
+mod join;
+mod machine;
+mod recheck;
+mod removal;
+mod repair;
+mod scrub;
+mod succession;
+
+pub use bootstrap::assessment::{
+    Assessment, Base, Overview, Plan, Run, Source, accept_command, rollback_warning, shell_word, unused_path,
+};
+pub use bootstrap::default_member::check_not_default_member;
+pub use bootstrap::offline::OfflineApplier;
+pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
+pub use bootstrap::restore::{RestoredCluster, unfinished_log};
+pub use bootstrap::unsynced::open_keeping_cache;
+pub use bootstrap::{
+    CleanStop, Config, ExistingCluster, FirstContact, Note, OpenError, Opened, RaftLog, Unconfirmed, derive_ids,
+    has_log, is_empty, open,
+};
+pub use join::{Admissions, Admit};
+pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};
+pub use machine::{
+    Action, Damage, End, Entry, Event, Health, Level, Lifecycle, Local, Observation, Offer, Part, Phase, Response,
+    Settings, State, Status, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments, reported_members,
+    token_hash,
+};
+pub use recheck::{Recheck, RecheckStep};
+pub use removal::{Address, PROBE_INTERVAL, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, RemovalStep};
+pub use repair::{Evidence, Quarantine, REPEAT_WINDOW, RepairFiles};
+pub use scrub::{Scrub, ScrubProgress};
+pub use succession::{Lineage, LineageFiles, Observer, Predecessor, Rivals, Suspect};

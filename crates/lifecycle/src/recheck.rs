@@ -5,20 +5,19 @@
 
 use std::time::Duration;
 
-use backend::checksums::DiskCheck;
-use backend::{Bucket, schema};
+use backend::{Bucket, DiskCheck, schema};
 use bytes::Bytes;
-use member::handles::Handles;
+use member::Handles;
 
-use crate::repair::{Files, Quarantine};
-use crate::scrub::{Progress, Scrub};
+use crate::repair::{Quarantine, RepairFiles};
+use crate::scrub::{Scrub, ScrubProgress};
 
 /// The pause between two attempts, unless a compaction finishes.
-pub const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RecheckStep {
     /// No attempt is due, or one has passed.
     Idle,
     More,
@@ -35,7 +34,7 @@ enum Phase {
 
 /// For one quarantine that [is refutable](Quarantine::is_refutable).
 pub struct Recheck {
-    files: Files,
+    files: RepairFiles,
     phase: Phase,
     due_at: Duration,
     /// The last finished compaction in the file, when the last attempt began.
@@ -43,7 +42,7 @@ pub struct Recheck {
 }
 
 impl Recheck {
-    pub fn new(files: &Files) -> Recheck {
+    pub fn new(files: &RepairFiles) -> Recheck {
         Recheck {
             files: files.clone(),
             phase: Phase::Waiting,
@@ -53,43 +52,47 @@ impl Recheck {
     }
 
     /// It waits for the disk.
-    pub fn step(&mut self, now: Duration, member: &Handles) -> Step {
+    pub fn step(&mut self, now: Duration, member: &Handles) -> RecheckStep {
         match self.next(now, member) {
             Ok(phase) => {
                 self.phase = phase;
                 self.due_at = now + RETRY_INTERVAL;
-                Step::More
+                RecheckStep::More
             }
             Err(end) => end,
         }
     }
 
-    fn next(&mut self, now: Duration, member: &Handles) -> Result<Phase, Step> {
-        let Files { disk, wal_dir, .. } = &self.files;
+    fn next(&mut self, now: Duration, member: &Handles) -> Result<Phase, RecheckStep> {
+        let RepairFiles { disk, wal_dir, .. } = &self.files;
         let snap_dir = self.files.snap_dir();
-        let unproven = |error: std::io::Error| Step::Unproven(error.to_string());
+        let unproven = |error: std::io::Error| RecheckStep::Unproven(error.to_string());
         match std::mem::replace(&mut self.phase, Phase::Waiting) {
             Phase::Waiting => {
                 let view = member.backend.view().committed();
                 let compaction = view.get(Bucket::Meta, schema::FINISHED_COMPACT).ok().flatten();
                 if now < self.due_at && compaction == self.compaction {
-                    return Err(Step::Idle);
+                    return Err(RecheckStep::Idle);
                 }
                 self.compaction = compaction;
                 Ok(Phase::Scrub(Box::new(Scrub::new(disk, &snap_dir, wal_dir))))
             }
             Phase::Scrub(mut scrub) => match scrub.step(member) {
-                Progress::More => Ok(Phase::Scrub(scrub)),
-                Progress::Clean => {
+                ScrubProgress::More => Ok(Phase::Scrub(scrub)),
+                ScrubProgress::Clean => {
                     let check = DiskCheck::begin(&member.backend, disk, &snap_dir.join("db")).map_err(unproven)?;
                     Ok(Phase::Disk(Box::new(check)))
                 }
-                Progress::Unreadable(reason) => Err(Step::Unproven(reason)),
-                Progress::Damaged(found) => Err(Step::Damaged(found)),
+                ScrubProgress::Unreadable(reason) => Err(RecheckStep::Unproven(reason)),
+                ScrubProgress::Damaged(found) => Err(RecheckStep::Damaged(found)),
             },
             Phase::Disk(mut check) => {
                 let has_passed = check.step().map_err(unproven)?;
-                if has_passed { Err(Step::Idle) } else { Ok(Phase::Disk(check)) }
+                if has_passed {
+                    Err(RecheckStep::Idle)
+                } else {
+                    Ok(Phase::Disk(check))
+                }
             }
         }
     }

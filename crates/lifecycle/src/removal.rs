@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::MemberId;
-use member::cluster::Member;
+use member::Member;
 
 /// The delay before an inconclusive probe is repeated.
-pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A member and one of its peer URLs.
 pub type Address = (MemberId, String);
@@ -57,7 +57,7 @@ pub enum ProbeResult {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RemovalStep {
     /// Run this probe, and pass its result to [`RemovalDetector::probed`].
     Probe(Probe),
     /// Step again after this time, or after a new reception; `None` means only after a new reception.
@@ -116,22 +116,22 @@ impl RemovalDetector {
             ProbeResult::Identity(responder) => observation.responder = Some(responder),
             ProbeResult::Yes => observation.is_confirmed = true,
             ProbeResult::No => drop(self.disproved.insert(probe.address.1.clone())),
-            ProbeResult::Inconclusive => observation.retry_at = now + RETRY_INTERVAL,
+            ProbeResult::Inconclusive => observation.retry_at = now + PROBE_INTERVAL,
         }
     }
 
     /// The caller runs one probe at a time.
-    pub fn step(&mut self, now: Duration, members: &[Member], has_leader: bool) -> Step {
+    pub fn step(&mut self, now: Duration, members: &[Member], has_leader: bool) -> RemovalStep {
         let is_current = |(id, url): &Address| members.iter().any(|m| m.id() == *id && m.peer_urls.contains(url));
         self.observations.retain(|address, _| is_current(address));
         let voters = members.iter().filter(|member| !member.is_learner).count();
         let claims = self.claims(members);
         let named = |(id, address, _): &Claim<'_>| (*id, address.1.clone());
         if is_outvoted(voters, claims.len()) {
-            return Step::Stop(claims.iter().map(named).collect());
+            return RemovalStep::Stop(claims.iter().map(named).collect());
         }
         if let Some(claim) = claims.iter().find(|(.., observation)| observation.is_confirmed) {
-            return Step::Stop(vec![named(claim)]);
+            return RemovalStep::Stop(vec![named(claim)]);
         }
         let unidentified = self.observations.iter().filter_map(|(address, observation)| {
             let is_open = observation.reception != Reception::Accepted && observation.responder.is_none();
@@ -152,16 +152,16 @@ impl RemovalDetector {
         open.sort_by_key(|(_, observation, _)| observation.retry_at);
         for (address, observation, question) in open {
             if now < observation.retry_at || question == ProbeKind::HasAllData && has_leader {
-                wait = Some(RETRY_INTERVAL);
+                wait = Some(PROBE_INTERVAL);
                 continue;
             }
-            return Step::Probe(Probe {
+            return RemovalStep::Probe(Probe {
                 address: address.clone(),
                 reception: observation.reception,
                 question,
             });
         }
-        Step::Wait(wait)
+        RemovalStep::Wait(wait)
     }
 
     /// Each claimant once, however many addresses lead to it. Learners' addresses do not count.
@@ -203,11 +203,11 @@ mod tests {
         });
         let mut detector = RemovalDetector::default();
         detector.observe((MemberId(2), "url2".to_owned()), Reception::Removed, false);
-        let Step::Probe(probe) = detector.step(Duration::ZERO, &members, false) else {
+        let RemovalStep::Probe(probe) = detector.step(Duration::ZERO, &members, false) else {
             panic!("the responder is not identified");
         };
         detector.probed(Duration::ZERO, &probe, ProbeResult::Identity(Some(MemberId(3))));
-        assert_eq!(detector.step(Duration::ZERO, &members, false), Step::Wait(None));
+        assert_eq!(detector.step(Duration::ZERO, &members, false), RemovalStep::Wait(None));
     }
 
     #[test]
@@ -222,12 +222,12 @@ mod tests {
             let mut detector = RemovalDetector::default();
             for (id, responder) in [2, 3].into_iter().zip(responders) {
                 detector.observe((MemberId(id), format!("url{id}")), Reception::Removed, true);
-                let Step::Probe(probe) = detector.step(Duration::ZERO, &members, true) else {
+                let RemovalStep::Probe(probe) = detector.step(Duration::ZERO, &members, true) else {
                     panic!("the responder is not identified");
                 };
                 detector.probed(Duration::ZERO, &probe, ProbeResult::Identity(Some(MemberId(responder))));
             }
-            assert_eq!(matches!(detector.step(Duration::ZERO, &members, true), Step::Stop(_)), stops);
+            assert_eq!(matches!(detector.step(Duration::ZERO, &members, true), RemovalStep::Stop(_)), stops);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use backend::RevisionKey;
-use member::handles::Handles;
+use member::{Handles, Position};
 use wal::{Tail, WalError};
 use world::DynDisk;
 
@@ -13,7 +13,7 @@ const STEP_BYTES: usize = 1 << 20;
 
 /// The result of a step. After any but `More`, the next step begins a new pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum ScrubProgress {
     More,
     Clean,
     /// A disk operation failed, which proves nothing about the data. Only a read that fails twice does.
@@ -41,12 +41,12 @@ pub struct Scrub {
     phase: Phase,
 }
 
-fn damaged(evidence: Evidence, detail: impl ToString) -> Progress {
-    Progress::Damaged(Quarantine::new(evidence, detail))
+fn damaged(evidence: Evidence, detail: impl ToString) -> ScrubProgress {
+    ScrubProgress::Damaged(Quarantine::new(evidence, detail))
 }
 
 fn is_read_error(error: &WalError) -> bool {
-    matches!(error, WalError::Disk { call: "read", source, .. } if world::disk::is_io_error(source))
+    matches!(error, WalError::Disk { call: "read", source, .. } if world::is_io_error(source))
 }
 
 impl Scrub {
@@ -59,18 +59,23 @@ impl Scrub {
         }
     }
 
-    pub fn step(&mut self, member: &Handles) -> Progress {
+    pub fn step(&mut self, member: &Handles) -> ScrubProgress {
         match self.next(member) {
             Ok(phase) => {
                 self.phase = phase;
-                Progress::More
+                ScrubProgress::More
             }
             Err(end) => end,
         }
     }
 
-    fn next(&mut self, member: &Handles) -> Result<Phase, Progress> {
-        let (applied, term, revision) = member.progress.position();
+    fn next(&mut self, member: &Handles) -> Result<Phase, ScrubProgress> {
+        let Position {
+            index: applied,
+            term,
+            revision,
+            ..
+        } = member.progress.position();
         let database = Phase::Database {
             from: RevisionKey::default(),
             last: revision,
@@ -78,26 +83,26 @@ impl Scrub {
         match std::mem::replace(&mut self.phase, Phase::Start) {
             Phase::Start => {
                 self.check_files_exist(member)?;
-                let tail = Tail::new(&self.disk, &self.wal_dir, member.progress.recorded_snapshot() + 1);
+                let tail = Tail::new(&self.disk, &self.wal_dir, member.progress.snapshots.recorded() + 1);
                 Ok(Phase::Wal { tail, last: applied.0 })
             }
             Phase::Wal { tail, last } if tail.next_index() > last => Ok(database),
             Phase::Wal { mut tail, last } => match tail.read((applied.0, term.0), STEP_BYTES) {
                 Ok(entries) if !entries.is_empty() => Ok(Phase::Wal { tail, last }),
                 // A snapshot has replaced the entries meanwhile.
-                _ if tail.next_index() <= member.progress.recorded_snapshot() => Ok(database),
+                _ if tail.next_index() <= member.progress.snapshots.recorded() => Ok(database),
                 Ok(_) => Err(damaged(Evidence::Wal, format!("the WAL lacks entry {}", tail.next_index()))),
                 Err(error) if is_read_error(&error) => match tail.read((applied.0, term.0), STEP_BYTES) {
                     Err(again) if is_read_error(&again) => Err(damaged(Evidence::Wal, again)),
-                    _ => Err(Progress::Unreadable(error.to_string())),
+                    _ => Err(ScrubProgress::Unreadable(error.to_string())),
                 },
-                Err(error @ WalError::Disk { .. }) => Err(Progress::Unreadable(error.to_string())),
+                Err(error @ WalError::Disk { .. }) => Err(ScrubProgress::Unreadable(error.to_string())),
                 Err(error) => Err(damaged(Evidence::Wal, error)),
             },
             Phase::Database { from, last } => match member.backend.view().scrub(from, STEP_BYTES) {
                 Ok(Some(from)) if from.revision.main <= last => Ok(Phase::Database { from, last }),
                 Ok(_) => Err(match member.backend.view().verify_small_buckets() {
-                    Ok(_) => Progress::Clean,
+                    Ok(_) => ScrubProgress::Clean,
                     Err(error) => damaged(Evidence::Database, error),
                 }),
                 // Unlike the error, the recorded damage names the key.
@@ -110,8 +115,8 @@ impl Scrub {
     }
 
     /// A member keeps running on deleted files, but could not restart.
-    fn check_files_exist(&self, member: &Handles) -> Result<(), Progress> {
-        let unreadable = |error: &dyn ToString| Progress::Unreadable(error.to_string());
+    fn check_files_exist(&self, member: &Handles) -> Result<(), ScrubProgress> {
+        let unreadable = |error: &dyn ToString| ScrubProgress::Unreadable(error.to_string());
         if !wal::exists(&self.disk, &self.wal_dir).map_err(|error| unreadable(&error))? {
             return Err(damaged(Evidence::Wal, format!("there is no WAL in {}", self.wal_dir.display())));
         }

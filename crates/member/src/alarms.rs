@@ -57,7 +57,7 @@ impl Alarms {
     }
 
     /// Activates an alarm. Returns false if it was already active.
-    pub fn raise(&self, member: u64, kind: i32) -> bool {
+    pub(crate) fn raise(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
         let Err(position) = list.binary_search(&(kind, member)) else {
             return false;
@@ -68,7 +68,7 @@ impl Alarms {
     }
 
     /// Deactivates an alarm. Returns false if it was not active.
-    pub fn clear(&self, member: u64, kind: i32) -> bool {
+    pub(crate) fn clear(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
         let Ok(position) = list.binary_search(&(kind, member)) else {
             return false;

@@ -42,7 +42,7 @@ impl DatabaseFile {
     ///
     /// # Errors
     /// As [`Backend::open`].
-    pub fn open_received(&self) -> Result<(Backend, Committer), BackendError> {
+    pub(crate) fn open_received(&self) -> Result<(Backend, Committer), BackendError> {
         let settled = Options {
             settled: true,
             reads_keys: true,
@@ -78,7 +78,7 @@ pub enum UnsupportedDatabase {
 ///
 /// # Errors
 /// The database is unsupported or unreadable.
-pub fn check(view: &ReadView, state: &State, path: &Path) -> Result<(), UnsupportedDatabase> {
+pub fn check_database(view: &ReadView, state: &State, path: &Path) -> Result<(), UnsupportedDatabase> {
     let own = Version::server_minor();
     schema::check(view)?;
     if let Some(version) = state.version.filter(|version| version.without_patch() > own) {

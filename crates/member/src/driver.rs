@@ -7,9 +7,9 @@ use api::{MemberId, RaftIndex};
 
 use crate::apply::{Applier, ApplyError, ApplyEvent, ApplyOutcome, RequestResult};
 use crate::duties::Duties;
+use crate::progress::Progress;
 use crate::replicate::{Committed, Effect, Input, ReadContext};
 use crate::snapshot::{DiskSnapshot, Incoming};
-use crate::stats::Progress;
 
 /// The interval between two [`ApplyCommand::Duty`] commands.
 pub const DUTY_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ pub enum ApplyCommand {
 
 /// Splits an effect of the replicator into an effect that the caller runs first, and a command that it then queues for
 /// the applier. Reads whose index is already applied bypass the applier.
-pub fn route(effect: Effect, progress: &Progress) -> (Option<Effect>, Option<ApplyCommand>) {
+pub fn route_effect(effect: Effect, progress: &Progress) -> (Option<Effect>, Option<ApplyCommand>) {
     match effect {
         Effect::Apply(entries) => (None, Some(ApplyCommand::Entries(entries))),
         Effect::InstallSnapshot(snapshot) => (None, Some(ApplyCommand::Install(snapshot))),

@@ -22,8 +22,8 @@ use crate::lessor::Lessor;
 use crate::limits::{
     LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_LIMIT, REVOKED_KEYS_PER_BATCH, VERSION_INTERVAL,
 };
-use crate::propose::{Body, RequestIds, wrap};
-use crate::stats::Progress;
+use crate::progress::Progress;
+use crate::propose::{Body, RequestIds, wrap_request};
 
 #[derive(Clone, Debug)]
 pub struct DutiesConfig {
@@ -91,7 +91,7 @@ impl Duties {
 
     /// Starts or stops the lease timers. Returns whether this member leads and has applied an entry of its term: before
     /// that it can renew no lease, so none may expire.
-    pub fn follow_leadership(&mut self, now: Duration) -> bool {
+    pub(crate) fn follow_leadership(&mut self, now: Duration) -> bool {
         let term = self.progress.term();
         let leads = self.progress.leader() == self.cluster.local_id().0 && self.progress.applied_term() == term;
         // While the applier was stalled, another member may have led and renewed leases.
@@ -135,14 +135,14 @@ impl Duties {
     }
 
     /// Whether expired leases wait only for the next [`Duties::step`]. Ask after each applied batch.
-    pub fn can_revoke_more(&self, now: Duration) -> bool {
+    pub(crate) fn can_revoke_more(&self, now: Duration) -> bool {
         !self.expired.is_empty() && self.revoking.is_none_or(|lease| self.lessor.expired_keys(lease, now).is_none())
     }
 
     /// Call it after a snapshot install. The snapshot may cover the entry with this member's attributes, which is then
     /// never applied here, so they are proposed again at once. If this member already leads, the next step starts the
     /// timers of the restored leases.
-    pub fn restored(&mut self, now: Duration) {
+    pub(crate) fn restored(&mut self, now: Duration) {
         self.publish_at = now;
         self.lessor.demote();
     }
@@ -221,7 +221,7 @@ impl Duties {
         proposals.push(Proposal {
             id: ProposalId(id),
             kind: EntryKind::Normal,
-            data: wrap(&header, body, request),
+            data: wrap_request(&header, body, request),
             of_leader: false,
         });
         id
@@ -358,7 +358,7 @@ mod tests {
     fn revocations(duties: &mut Duties, now: Duration) -> Vec<i64> {
         let mut proposals = Vec::new();
         duties.step(now, &mut proposals);
-        let revoked = |proposal: Proposal| match request::decode(proposal.data).unwrap().request {
+        let revoked = |proposal: Proposal| match request::decode_request(proposal.data).unwrap().request {
             Request::LeaseRevoke(request) => Some(request.id),
             _ => None,
         };

@@ -10,10 +10,10 @@ use crate::auth::Auth;
 use crate::cluster::Cluster;
 use crate::lessor::Lessor;
 use crate::prefix_quota::PrefixQuotas;
+use crate::progress::Progress;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
-pub use crate::replication::Uptime;
-use crate::stats::Progress;
+pub(crate) use crate::replication::Uptime;
 
 /// Shared handles to a member's state.
 #[derive(Clone)]

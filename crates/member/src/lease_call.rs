@@ -18,27 +18,27 @@ use crate::handles::Handles;
 use crate::lessor::{LeaseError, LeaseInfo};
 
 /// The delay between two attempts to reach the leader.
-pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+pub const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay between two checks of an expired lease that is being revoked.
 const REVOKE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Query {
+pub enum LeaseQuery {
     Renew,
     TimeToLive { keys: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum LeaseOutcome {
     /// With the TTL in seconds.
     Renewed(i64),
     Alive(LeaseInfo),
     NotFound,
 }
 
-/// What the caller does next. It abandons a wait with [`Event::Failed`] when [`LeaseCall::leader`] no longer leads.
+/// What the caller does next. It abandons a wait with [`LeaseEvent::Failed`] when [`LeaseCall::leader`] no longer leads.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum LeaseStep {
     /// Have a quorum confirm leadership, and wait for the entries that grant or revoke the lease.
     Confirm,
     /// Wait for a read index: the response lists keys, which any entry may change.
@@ -48,23 +48,23 @@ pub enum Step {
     /// Send the request to the leader.
     Forward(Member),
     Sleep(Duration),
-    Done(Result<Outcome, Error>),
+    Done(Result<LeaseOutcome, Error>),
 }
 
 /// The result of the previous step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum LeaseEvent {
     /// The step succeeded, or the call begins.
     Continue,
     Failed,
     /// The leader's response to a forwarded request.
-    Answered(Outcome),
+    Answered(LeaseOutcome),
 }
 
 #[derive(Clone, Debug)]
 pub struct LeaseCall {
     id: LeaseId,
-    query: Query,
+    query: LeaseQuery,
     deadline: Duration,
     /// The member that forwarded a request retries it, so the leader does not.
     is_forwarded: bool,
@@ -76,7 +76,7 @@ pub struct LeaseCall {
 
 impl LeaseCall {
     /// A client's request.
-    pub fn new(id: LeaseId, query: Query, deadline: Duration) -> LeaseCall {
+    pub fn new(id: LeaseId, query: LeaseQuery, deadline: Duration) -> LeaseCall {
         LeaseCall {
             id,
             query,
@@ -88,7 +88,7 @@ impl LeaseCall {
     }
 
     /// A request that another member forwarded to `local`, whose leadership the caller has just confirmed.
-    pub fn forwarded(id: LeaseId, query: Query, deadline: Duration, local: MemberId) -> LeaseCall {
+    pub fn forwarded(id: LeaseId, query: LeaseQuery, deadline: Duration, local: MemberId) -> LeaseCall {
         LeaseCall {
             is_forwarded: true,
             leader: Some(local),
@@ -100,7 +100,7 @@ impl LeaseCall {
         self.id
     }
 
-    pub fn query(&self) -> Query {
+    pub fn query(&self) -> LeaseQuery {
         self.query
     }
 
@@ -112,33 +112,33 @@ impl LeaseCall {
         self.leader
     }
 
-    /// The term that a [`Step::Forward`] may name as a [`crate::replicate::Witness`].
+    /// The term that a [`LeaseStep::Forward`] may name as a [`crate::replicate::Witness`].
     pub fn term(&self) -> Term {
         self.term
     }
 
-    pub fn step(&mut self, now: Duration, member: &Handles, event: Event) -> Step {
+    pub fn step(&mut self, now: Duration, member: &Handles, event: LeaseEvent) -> LeaseStep {
         match event {
-            Event::Answered(_) if member.progress.term() != self.term => self.retry(),
-            Event::Answered(outcome) => Step::Done(Ok(outcome)),
-            Event::Failed => self.retry(),
-            Event::Continue if self.leader.is_none() => self.attempt(now, member),
-            Event::Continue => self.serve_locally(now, member),
+            LeaseEvent::Answered(_) if member.progress.term() != self.term => self.retry(),
+            LeaseEvent::Answered(outcome) => LeaseStep::Done(Ok(outcome)),
+            LeaseEvent::Failed => self.retry(),
+            LeaseEvent::Continue if self.leader.is_none() => self.attempt(now, member),
+            LeaseEvent::Continue => self.serve_locally(now, member),
         }
     }
 
-    fn attempt(&mut self, now: Duration, member: &Handles) -> Step {
+    fn attempt(&mut self, now: Duration, member: &Handles) -> LeaseStep {
         let id = MemberId(member.progress.leader());
         let remote = || member.cluster.member(id).filter(|leader| !leader.peer_urls.is_empty());
         let step = match self.query {
-            _ if !member.leads() => remote().map(Step::Forward),
-            Query::Renew => Some(Step::Confirm),
-            Query::TimeToLive { .. } => Some(Step::ReadIndex),
+            _ if !member.leads() => remote().map(LeaseStep::Forward),
+            LeaseQuery::Renew => Some(LeaseStep::Confirm),
+            LeaseQuery::TimeToLive { .. } => Some(LeaseStep::ReadIndex),
         };
         match step {
-            None if now >= self.deadline => Step::Done(Err(Error::NoLeader)),
-            None => Step::Sleep(RETRY_INTERVAL),
-            Some(_) if now >= self.deadline => Step::Done(Err(Error::Timeout)),
+            None if now >= self.deadline => LeaseStep::Done(Err(Error::NoLeader)),
+            None => LeaseStep::Sleep(LEASE_RETRY_INTERVAL),
+            Some(_) if now >= self.deadline => LeaseStep::Done(Err(Error::Timeout)),
             Some(step) => {
                 (self.leader, self.term) = (Some(id), member.progress.term());
                 step
@@ -146,34 +146,34 @@ impl LeaseCall {
         }
     }
 
-    fn serve_locally(&mut self, now: Duration, member: &Handles) -> Step {
+    fn serve_locally(&mut self, now: Duration, member: &Handles) -> LeaseStep {
         let result = match self.query {
-            Query::TimeToLive { keys } => time_to_live(member, self.id, keys, now).map(Outcome::Alive),
-            Query::Renew => {
+            LeaseQuery::TimeToLive { keys } => time_to_live(member, self.id, keys, now).map(LeaseOutcome::Alive),
+            LeaseQuery::Renew => {
                 let renewed = renew(member, self.id, now);
                 // After the renewal, so that a checkpoint taken just before it is seen.
                 match member.lessor.reset_before_renewal(self.id).filter(|_| renewed.is_ok()) {
                     Some(_) if now >= self.deadline => return self.retry(),
-                    Some(checkpoint) => return Step::ResetCheckpoint(checkpoint),
-                    None => renewed.map(Outcome::Renewed),
+                    Some(checkpoint) => return LeaseStep::ResetCheckpoint(checkpoint),
+                    None => renewed.map(LeaseOutcome::Renewed),
                 }
             }
         };
         match result {
-            Ok(outcome) => Step::Done(Ok(outcome)),
-            Err(LeaseError::Expired) if now < self.deadline => Step::Sleep(REVOKE_POLL_INTERVAL),
-            Err(LeaseError::NotFound) => Step::Done(Ok(Outcome::NotFound)),
+            Ok(outcome) => LeaseStep::Done(Ok(outcome)),
+            Err(LeaseError::Expired) if now < self.deadline => LeaseStep::Sleep(REVOKE_POLL_INTERVAL),
+            Err(LeaseError::NotFound) => LeaseStep::Done(Ok(LeaseOutcome::NotFound)),
             // Also an expired lease whose revocation has not committed: the next leader may keep it.
             Err(_) => self.retry(),
         }
     }
 
-    fn retry(&mut self) -> Step {
+    fn retry(&mut self) -> LeaseStep {
         self.leader = None;
         if self.is_forwarded {
-            Step::Done(Err(Error::NotLeader))
+            LeaseStep::Done(Err(Error::NotLeader))
         } else {
-            Step::Sleep(RETRY_INTERVAL)
+            LeaseStep::Sleep(LEASE_RETRY_INTERVAL)
         }
     }
 }
@@ -200,13 +200,13 @@ pub fn time_to_live(member: &Handles, id: LeaseId, keys: bool, now: Duration) ->
 
 /// Renews one lease of a forwarded batch, which is confirmed without waiting for the applier. `None` if the renewal
 /// would have to wait, and delay the others.
-pub fn renew_in_batch(member: &Handles, id: LeaseId, now: Duration) -> Option<Outcome> {
+pub fn renew_in_batch(member: &Handles, id: LeaseId, now: Duration) -> Option<LeaseOutcome> {
     if member.progress.is_lease_changing(id) {
         return None;
     }
-    let mut call = LeaseCall::forwarded(id, Query::Renew, Duration::MAX, member.member_id);
-    match call.step(now, member, Event::Continue) {
-        Step::Done(result) => result.ok(),
+    let mut call = LeaseCall::forwarded(id, LeaseQuery::Renew, Duration::MAX, member.member_id);
+    match call.step(now, member, LeaseEvent::Continue) {
+        LeaseStep::Done(result) => result.ok(),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ pub const MAX_UNAPPLIED: u64 = 5_000;
 /// `PriorityRequest`.
 pub const MAX_UNAPPLIED_URGENT: u64 = 2 * MAX_UNAPPLIED;
 /// The maximum number of writes that one member has between admission and apply.
-pub const MAX_ADMITTED_WRITES: u64 = 8_000;
+pub(crate) const MAX_ADMITTED_WRITES: u64 = 8_000;
 /// Bytes of writes that may wait for admission. The other bounds on writes derive from it: a member's window is at most
 /// an eighth. With a quarter unapplied, a leader queues forwarded writes; with half, admission pauses; with all of it,
 /// a follower stops accepting entries.
@@ -16,29 +16,29 @@ pub const WRITE_BUDGET_BYTES: u64 = 256 << 20;
 /// The request timeout is this plus two election timeouts.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum bytes of entries in one Raft message, and of proposals passed to Raft at once.
-pub const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
+pub(crate) const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 /// The maximum number of appends in flight to one member.
-pub const MAX_INFLIGHT_MESSAGES: usize = 512;
+pub(crate) const MAX_INFLIGHT_MESSAGES: usize = 512;
 /// The maximum bytes of entries in flight to one member.
-pub const MAX_INFLIGHT_BYTES: u64 = 64 << 20;
+pub(crate) const MAX_INFLIGHT_BYTES: u64 = 64 << 20;
 /// The maximum bytes of committed entries queued for the applier, which bounds the memory of a slow apply.
-pub const MAX_APPLYING_BYTES: u64 = 64 * 1024 * 1024;
+pub(crate) const MAX_APPLYING_BYTES: u64 = 64 * 1024 * 1024;
 /// A read index request is retried after this time without a response.
 pub const READ_RETRY: Duration = Duration::from_millis(500);
 /// A read index request overlaps earlier ones only if their round trip is at least this long.
-pub const READ_PIPELINE_MIN_ROUND_TRIP: Duration = Duration::from_millis(1);
+pub(crate) const READ_PIPELINE_MIN_ROUND_TRIP: Duration = Duration::from_millis(1);
 /// The maximum number of read index requests per round trip.
-pub const READS_PER_ROUND_TRIP: u32 = 16;
+pub(crate) const READS_PER_ROUND_TRIP: u32 = 16;
 /// The minimum time between two read index requests that overlap.
-pub const READ_PIPELINE_MIN_GAP: Duration = Duration::from_micros(250);
+pub(crate) const READ_PIPELINE_MIN_GAP: Duration = Duration::from_micros(250);
 /// After a member has received a snapshot, the Raft log is kept until it has caught up or fallen silent, and for this
 /// long after that.
-pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
+pub(crate) const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// So many consecutive purges are skipped to keep the Raft log for a snapshot's receiver. More are skipped only while
 /// the Raft log has grown by less than the snapshot's size.
-pub const MAX_SKIPPED_PURGES: u32 = 20;
+pub(crate) const MAX_SKIPPED_PURGES: u32 = 20;
 /// No purge is skipped unless a quarter of the WAL's file system is free, within these bounds.
-pub const WAL_RESERVE_BYTES: (u64, u64) = (256 << 20, 2 << 30);
+pub(crate) const WAL_RESERVE_BYTES: (u64, u64) = (256 << 20, 2 << 30);
 /// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
 /// Applied entries between two disk snapshots (`--snapshot-count`).
@@ -52,7 +52,7 @@ pub const LARGE_DATABASE_BYTES: u64 = 64 << 20;
 /// each commit.
 pub const SYNCED_CHECKSUMS_FACTOR: u64 = 16;
 /// Applied entries stay in memory up to [`SNAPSHOT_BYTES`] divided by this, which is 4 MiB.
-pub const MEMORY_SHARE: u64 = 16;
+pub(crate) const MEMORY_SHARE: u64 = 16;
 /// The number of disk snapshots to keep (`--max-snapshots`); 0 keeps all.
 pub const MAX_SNAPSHOTS: usize = 5;
 /// The number of WAL segments to keep (`--max-wals`); 0 keeps all.
@@ -60,30 +60,30 @@ pub const MAX_WALS: usize = 5;
 /// The interval between purges of old snapshots and WAL segments.
 pub const PURGE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval between checks of the cluster version and the storage version.
-pub const VERSION_INTERVAL: Duration = Duration::from_secs(4);
+pub(crate) const VERSION_INTERVAL: Duration = Duration::from_secs(4);
 /// The interval between scans for expired leases.
-pub const LEASE_SCAN_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const LEASE_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of revocations per scan.
-pub const LEASE_SCAN_LIMIT: usize = 500;
+pub(crate) const LEASE_SCAN_LIMIT: usize = 500;
 /// A batch of expired leases ends with the one that brings its keys to this number. Deleting them takes up to 0.1 s.
-pub const REVOKED_KEYS_PER_BATCH: usize = 8_000;
+pub(crate) const REVOKED_KEYS_PER_BATCH: usize = 8_000;
 /// The interval between checkpoints of a long lease.
-pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+pub(crate) const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// The maximum number of leases in one checkpoint proposal.
-pub const LEASE_CHECKPOINT_BATCH: usize = 1_000;
+pub(crate) const LEASE_CHECKPOINT_BATCH: usize = 1_000;
 /// The expirations per second to which a new leader spreads its leases.
-pub const LEASE_SPREAD_PER_SECOND: u32 = 750;
+pub(crate) const LEASE_SPREAD_PER_SECOND: u32 = 750;
 /// A new leader spreads expirations only if it has at least this many leases.
-pub const LEASE_SPREAD_ABOVE: usize = 1_000;
+pub(crate) const LEASE_SPREAD_ABOVE: usize = 1_000;
 /// The default of `--max-learners`.
 pub const MAX_LEARNERS: usize = 1;
 /// The bytes that a put counts against the backend quota, in addition to its key and value.
-pub const PUT_OVERHEAD_BYTES: u64 = 256;
+pub(crate) const PUT_OVERHEAD_BYTES: u64 = 256;
 /// The bytes that a lease grant counts against the backend quota.
-pub const LEASE_COST_BYTES: u64 = 64;
+pub(crate) const LEASE_COST_BYTES: u64 = 64;
 
 /// How long a NOSPACE alarm stays raised after there is room again.
-pub const NOSPACE_CLEAR_DELAY: Duration = Duration::from_secs(15);
+pub(crate) const NOSPACE_CLEAR_DELAY: Duration = Duration::from_secs(15);
 
 /// A simple token expires this long after its last use.
 pub const TOKEN_TTL: Duration = Duration::from_secs(300);

@@ -12,7 +12,7 @@ use crate::quota::Quota;
 const TARGET_USE: f64 = 0.8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recovery {
+pub enum NoSpaceRecovery {
     /// Kubernetes does not manage this database: the history is the operator's to keep.
     NotKubernetes,
     /// Enough pages are free; the file only has to shrink.
@@ -27,14 +27,14 @@ pub enum Recovery {
 ///
 /// # Errors
 /// The database cannot be read.
-pub fn recovery(store: &Store, quota: Quota, is_defragmented: bool) -> Result<Recovery, MvccError> {
+pub fn nospace_recovery(store: &Store, quota: Quota, is_defragmented: bool) -> Result<NoSpaceRecovery, MvccError> {
     let marker = RangeRequest {
         key: "compact_rev_key".into(),
         count_only: true,
         ..RangeRequest::default()
     };
     if store.range(&marker)?.count == 0 {
-        return Ok(Recovery::NotKubernetes);
+        return Ok(NoSpaceRecovery::NotKubernetes);
     }
     let backend = store.backend();
     // Pages that an open view holds, or that the last commit freed, become free without another compaction.
@@ -44,11 +44,13 @@ pub fn recovery(store: &Store, quota: Quota, is_defragmented: bool) -> Result<Re
         backend.live_size()
     };
     if quota.has_room(used) {
-        return Ok(Recovery::Defragment);
+        return Ok(NoSpaceRecovery::Defragment);
     }
     let share = 1.0 - TARGET_USE * quota.bytes() as f64 / used as f64;
     Ok(match store.compaction_to_free(share)? {
-        Some((revision, freed)) if quota.has_room((used as f64 * (1.0 - freed)) as u64) => Recovery::Compact(revision),
-        _ => Recovery::TooMuchLiveData,
+        Some((revision, freed)) if quota.has_room((used as f64 * (1.0 - freed)) as u64) => {
+            NoSpaceRecovery::Compact(revision)
+        }
+        _ => NoSpaceRecovery::TooMuchLiveData,
     })
 }

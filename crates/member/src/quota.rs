@@ -33,7 +33,7 @@ impl Quota {
     }
 
     /// Whether a request of this cost still fits a database of this size.
-    pub fn fits(&self, db_size: u64, cost: u64) -> bool {
+    pub(crate) fn fits(&self, db_size: u64, cost: u64) -> bool {
         cost == 0 || self.limit.is_none_or(|limit| db_size.saturating_add(cost) < limit)
     }
 
@@ -44,7 +44,7 @@ impl Quota {
 }
 
 /// The request that raises or clears a member's NOSPACE alarm.
-pub fn no_space(member: MemberId, action: AlarmAction) -> AlarmRequest {
+pub(crate) fn no_space(member: MemberId, action: AlarmAction) -> AlarmRequest {
     AlarmRequest {
         action: action as i32,
         member_id: member.0,
@@ -61,7 +61,7 @@ pub fn lease_cost(_: &LeaseGrantRequest) -> u64 {
 }
 
 /// The cost of a request that is small or frees space.
-pub fn free<M>(_: &M) -> u64 {
+pub(crate) fn free<M>(_: &M) -> u64 {
     0
 }
 

@@ -27,4 +27,4 @@ pub struct ReplicationStatus {
 }
 
 /// How long the connection to another member has been up; `None` while it is down.
-pub type Uptime<'a> = &'a dyn Fn(MemberId) -> Option<Duration>;
+pub(crate) type Uptime<'a> = &'a dyn Fn(MemberId) -> Option<Duration>;

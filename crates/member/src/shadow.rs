@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 
 use mvcc::HashKv;
 
-use crate::maintenance::corruption::Responses;
+use crate::maintenance::corruption::HashResponses;
 
 /// The result of comparing one compaction's hash with the voters'.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ShadowVerdict {
     /// A quorum of the voters responded, and all have this member's hash.
     Agreed,
     /// A quorum of the voters agrees on another hash.
@@ -29,15 +29,15 @@ pub enum Verdict {
     Disputed,
 }
 
-impl Verdict {
-    pub const ALL: [Verdict; 3] = [Verdict::Agreed, Verdict::Differed, Verdict::Disputed];
+impl ShadowVerdict {
+    pub const ALL: [ShadowVerdict; 3] = [ShadowVerdict::Agreed, ShadowVerdict::Differed, ShadowVerdict::Disputed];
 
     /// The name in metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Verdict::Agreed => "agreed",
-            Verdict::Differed => "differed",
-            Verdict::Disputed => "disputed",
+            ShadowVerdict::Agreed => "agreed",
+            ShadowVerdict::Differed => "differed",
+            ShadowVerdict::Disputed => "disputed",
         }
     }
 }
@@ -70,7 +70,7 @@ impl Comparisons {
     }
 
     /// `None` unless a quorum of `voters` returned a hash of the same revisions.
-    pub fn judge(&mut self, own: HashKv, voters: &Responses) -> Option<Verdict> {
+    pub fn judge(&mut self, own: HashKv, voters: &HashResponses) -> Option<ShadowVerdict> {
         let mut votes = BTreeMap::<u32, usize>::new();
         for peer in voters.iter().filter_map(|(_, hash)| *hash) {
             if peer.compact_revision == own.compact_revision {
@@ -83,11 +83,11 @@ impl Comparisons {
         }
         self.settled = own.revision;
         Some(if votes.iter().any(|(hash, count)| *hash != own.hash && *count >= quorum) {
-            Verdict::Differed
+            ShadowVerdict::Differed
         } else if votes.len() > 1 {
-            Verdict::Disputed
+            ShadowVerdict::Disputed
         } else {
-            Verdict::Agreed
+            ShadowVerdict::Agreed
         })
     }
 }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     /// Responses about the compaction at revision 20.
-    fn responses(hashes: &[Option<u32>]) -> Responses {
+    fn responses(hashes: &[Option<u32>]) -> HashResponses {
         let peer = |hash| PeerHash {
             hash,
             compact_revision: 10,
@@ -139,15 +139,15 @@ mod tests {
     #[test]
     fn a_verdict_needs_a_quorum_of_the_voters() {
         for (hashes, verdict) in [
-            (&[Some(OWN)][..], Some(Verdict::Agreed)),
-            (&[Some(OWN), Some(OWN), None], Some(Verdict::Agreed)),
+            (&[Some(OWN)][..], Some(ShadowVerdict::Agreed)),
+            (&[Some(OWN), Some(OWN), None], Some(ShadowVerdict::Agreed)),
             (&[Some(OWN), None, None], None),
             (&[Some(8), None, None], None),
             (&[], None),
-            (&[Some(8), Some(8), None], Some(Verdict::Differed)),
-            (&[Some(8), Some(8), Some(OWN)], Some(Verdict::Differed)),
-            (&[Some(OWN), Some(OWN), Some(8)], Some(Verdict::Disputed)),
-            (&[Some(8), Some(9), None], Some(Verdict::Disputed)),
+            (&[Some(8), Some(8), None], Some(ShadowVerdict::Differed)),
+            (&[Some(8), Some(8), Some(OWN)], Some(ShadowVerdict::Differed)),
+            (&[Some(OWN), Some(OWN), Some(8)], Some(ShadowVerdict::Disputed)),
+            (&[Some(8), Some(9), None], Some(ShadowVerdict::Disputed)),
         ] {
             assert_eq!(
                 Comparisons::default().judge(compaction(20), &responses(hashes)),

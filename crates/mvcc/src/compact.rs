@@ -9,8 +9,7 @@
 use std::sync::Arc;
 
 use api::Revision;
-use backend::removal::{Removal, Scope};
-use backend::{Batch, Bucket, KeyReader, RecordSum, RevisionKey, schema};
+use backend::{Batch, Bucket, KeyReader, RecordSum, Removal, RevisionKey, Scope, schema};
 use world::fail;
 
 use crate::MvccError;

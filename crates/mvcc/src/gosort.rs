@@ -13,7 +13,7 @@ const MIN_NINTHER_LEN: usize = 50;
 const MAX_SHIFTS: usize = 5;
 
 /// Sorts like Go's `sort.Sort` with this `Less`.
-pub fn sort<T>(items: &mut [T], less: impl FnMut(&T, &T) -> bool) {
+pub fn go_sort<T>(items: &mut [T], less: impl FnMut(&T, &T) -> bool) {
     let length = items.len();
     if length <= 1 {
         return;

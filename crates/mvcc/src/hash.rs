@@ -32,7 +32,7 @@ pub(crate) struct Hasher<'k> {
 }
 
 impl<'k> Hasher<'k> {
-    pub fn new(compacted: i64, revision: i64, keep: &'k KeepSet) -> Hasher<'k> {
+    pub(crate) fn new(compacted: i64, revision: i64, keep: &'k KeepSet) -> Hasher<'k> {
         Hasher {
             hash: crc32c::crc32c(Bucket::Key.name()),
             compacted,
@@ -42,17 +42,17 @@ impl<'k> Hasher<'k> {
     }
 
     /// Resumes from an earlier [`Hasher::value`].
-    pub fn resumed(self, hash: u32) -> Hasher<'k> {
+    pub(crate) fn resumed(self, hash: u32) -> Hasher<'k> {
         Hasher { hash, ..self }
     }
 
-    pub fn add(&mut self, at: RevisionKey, key: &[u8], value: &[u8]) {
+    pub(crate) fn add(&mut self, at: RevisionKey, key: &[u8], value: &[u8]) {
         if self.covers(at) {
             self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
         }
     }
 
-    pub fn add_sum(&mut self, record: &RecordSum) {
+    pub(crate) fn add_sum(&mut self, record: &RecordSum) {
         if self.covers(record.at) {
             self.hash = crate::crc::combine(self.hash, record.crc, record.len);
         }
@@ -102,7 +102,7 @@ impl<'k> Hasher<'k> {
         main <= self.revision && !is_obsolete && !is_optional
     }
 
-    pub fn value(&self) -> u32 {
+    pub(crate) fn value(&self) -> u32 {
         self.hash
     }
 }
@@ -115,7 +115,7 @@ pub(crate) struct CompactionHashes {
 }
 
 impl CompactionHashes {
-    pub fn insert(&self, hash: HashKv, has_keys: bool) {
+    pub(crate) fn insert(&self, hash: HashKv, has_keys: bool) {
         let mut all = self.by_revision.lock();
         let at = all.partition_point(|(h, _)| h.revision < hash.revision);
         all.insert(at, (hash, has_keys));
@@ -124,25 +124,25 @@ impl CompactionHashes {
         }
     }
 
-    pub fn find(&self, revision: i64) -> Option<HashKv> {
+    pub(crate) fn find(&self, revision: i64) -> Option<HashKv> {
         self.by_revision.lock().iter().map(|(h, _)| *h).find(|h| h.revision == revision)
     }
 
-    pub fn had_keys_at(&self, revision: i64) -> bool {
+    pub(crate) fn had_keys_at(&self, revision: i64) -> bool {
         self.by_revision
             .lock()
             .iter()
             .any(|(h, has_keys)| h.revision == revision && *has_keys)
     }
 
-    pub fn newest_first(&self) -> Vec<HashKv> {
+    pub(crate) fn newest_first(&self) -> Vec<HashKv> {
         self.by_revision.lock().iter().rev().map(|(h, _)| *h).collect()
     }
 }
 
 impl Core {
     /// Computes HashKV. Revision 0 means the current one. Unless `reads_values`, it takes the records' checksums on trust.
-    pub fn hash_kv(&self, revision: i64, reads_values: bool) -> Result<HashKv, MvccError> {
+    pub(crate) fn hash_kv(&self, revision: i64, reads_values: bool) -> Result<HashKv, MvccError> {
         if revision != 0
             && let Some(hash) = self.hashes.find(revision)
         {

@@ -65,7 +65,7 @@ impl<'a> Kv<'a> {
     }
 
     /// Appends the stored form.
-    pub fn encode_into(&self, out: &mut BytesMut) {
+    pub(crate) fn encode_into(&self, out: &mut BytesMut) {
         self.put(out);
     }
 
@@ -168,7 +168,7 @@ pub fn put_without_value(stored: &[u8], out: &mut BytesMut) -> Result<(), Malfor
 }
 
 /// The length of a stored pair as a field of a response: tag, length prefix and bytes.
-pub fn field_len(stored: usize) -> usize {
+pub(crate) fn field_len(stored: usize) -> usize {
     1 + encoded_len_varint(stored as u64) + stored
 }
 

@@ -20,7 +20,7 @@ use crate::{MvccError, gosort};
 use packer::Packer;
 
 pub(crate) use cursor::Cursors;
-pub use cursor::{OpenRange, RangeCursor};
+pub use cursor::OpenRange;
 pub use result::{CHUNK_BYTES, RangeResult};
 
 /// Whether the request filters by mod revision or create revision.
@@ -60,13 +60,13 @@ enum Payload {
 
 impl<'a> Reader<'a> {
     /// Executes a request that has passed [`crate::check::range`].
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeResult, MvccError> {
+    pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResult, MvccError> {
         self.range_up_to(request, usize::MAX)
     }
 
     /// As [`Reader::range`], but stops copying pairs once they reach `max_bytes`. The remaining pairs are only
     /// measured.
-    pub fn range_up_to(&self, request: &RangeRequest, max_bytes: usize) -> Result<RangeResult, MvccError> {
+    pub(crate) fn range_up_to(&self, request: &RangeRequest, max_bytes: usize) -> Result<RangeResult, MvccError> {
         let (found, mut result) = self.select(request, true)?;
         if max_bytes < usize::MAX && !request.keys_only {
             self.fetch_up_to(&found, max_bytes, &mut result)?;
@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
     }
 
     /// As [`Reader::range`], but `count` covers only the keys that were visited.
-    pub fn range_without_count(&self, request: &RangeRequest) -> Result<RangeResult, MvccError> {
+    pub(crate) fn range_without_count(&self, request: &RangeRequest) -> Result<RangeResult, MvccError> {
         let (found, result) = self.select(request, false)?;
         Ok(RangeResult {
             kvs: self.fetch(found, request.keys_only)?,
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
     /// The maximum number of keys that the request visits, or `None` for the whole range. As in etcd, the scan stops at
     /// the limit only without filters, and without an explicit order other than ascending by key. One extra key
     /// determines `more`.
-    pub fn scan_limit(request: &RangeRequest) -> Option<usize> {
+    pub(crate) fn scan_limit(request: &RangeRequest) -> Option<usize> {
         let sort = Sort::of(request);
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0)?;
         ((sort.stops_at_limit || sort.in_key_order()) && !has_filters(request)).then(|| limit.saturating_add(1))
@@ -209,9 +209,9 @@ impl<'a> Reader<'a> {
             order.push((self.sort_key(&mut found[position], sort.target)?, position));
         }
         if sort.order == SortOrder::Descend {
-            gosort::sort(&mut order, |a, b| b.0.is_less(&a.0));
+            gosort::go_sort(&mut order, |a, b| b.0.is_less(&a.0));
         } else {
-            gosort::sort(&mut order, |a, b| a.0.is_less(&b.0));
+            gosort::go_sort(&mut order, |a, b| a.0.is_less(&b.0));
         }
         let mut sorted: Vec<Option<Match>> = Vec::with_capacity(found.len());
         for (_, position) in order {
@@ -274,12 +274,12 @@ impl<'a> Reader<'a> {
     }
 
     /// As [`Reader::value`] for many revisions, without the byte budget.
-    pub fn values(&self, revisions: impl Iterator<Item = Revision>) -> Result<Vec<Value<'a>>, MvccError> {
+    pub(crate) fn values(&self, revisions: impl Iterator<Item = Revision>) -> Result<Vec<Value<'a>>, MvccError> {
         read_all(self.keys, self.current_batch, revisions)
     }
 
     /// If the first of these revisions is cold, starts reading it together with the next ones.
-    pub fn foresee(&self, revisions: impl Iterator<Item = Revision>) {
+    pub(crate) fn foresee(&self, revisions: impl Iterator<Item = Revision>) {
         let mut keys = revisions.map(RevisionKey::put).peekable();
         if keys.peek().is_some_and(|first| self.keys.is_cold(*first)) {
             self.keys.prefetch(keys);
@@ -287,7 +287,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the pair stored at a put revision, from the writer's current batch or else from the backend.
-    pub fn value(&self, revision: Revision) -> Result<Value<'a>, MvccError> {
+    pub(crate) fn value(&self, revision: Revision) -> Result<Value<'a>, MvccError> {
         let key = RevisionKey::put(revision);
         match self.value_in_current_batch(key) {
             Some(value) => self.charge(value),
@@ -308,7 +308,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The stored pair of a key at the current revision.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MvccError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MvccError> {
         match self.index.get(key, self.current) {
             Some(found) => Ok(Some(self.value(found.modified)?.to_bytes())),
             None => Ok(None),

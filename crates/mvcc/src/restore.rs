@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use api::{LeaseId, Revision};
-use backend::checksums::Record;
-use backend::{Backend, BackendError, Bucket, ReadView, RevisionKey, schema};
+use backend::{Backend, BackendError, Bucket, ReadView, Record, RevisionKey, schema};
 use bytes::Bytes;
 
 use crate::MvccError;
@@ -158,7 +157,7 @@ impl RecordLoader {
     }
 
     fn add(&mut self, batch: &mut Vec<IndexEntry<'_>>) {
-        self.index.restore_sized(batch.drain(..), |key, change| {
+        self.index.restore(batch.drain(..), |key, change| {
             // A restore bumps the revision with a record of the empty key, which no client can see.
             if !key.is_empty() {
                 self.usage.add(key, change);

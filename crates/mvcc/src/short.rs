@@ -11,7 +11,7 @@ use crate::range::Reader;
 use crate::{MvccError, RangeResult, Store, txn};
 
 /// The maximum number of keys that a short read visits.
-pub const SHORT_KEYS: u64 = 128;
+pub(crate) const SHORT_KEYS: u64 = 128;
 /// The maximum number of bytes of pairs that a short read fetches. A Range of a single key is exempt.
 pub const SHORT_BYTES: usize = 1 << 20;
 

@@ -80,25 +80,25 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.revision.load(Ordering::Acquire)
     }
 
-    pub fn compacted(&self) -> i64 {
+    pub(crate) fn compacted(&self) -> i64 {
         self.compacted.load(Ordering::Acquire)
     }
 
-    pub fn finished(&self) -> Option<i64> {
+    pub(crate) fn finished(&self) -> Option<i64> {
         Some(self.finished.load(Ordering::Acquire)).filter(|revision| *revision != NEVER)
     }
 
-    pub fn set_finished(&self, revision: i64) {
+    pub(crate) fn set_finished(&self, revision: i64) {
         self.finished.store(revision, Ordering::Release);
     }
 
     /// Runs a read on a consistent view, and repeats it if a compaction passed its revision meanwhile. `oldest` is the
     /// oldest revision that it reads, or 0 for the current one.
-    pub fn read<T>(
+    pub(crate) fn read<T>(
         &self,
         oldest: i64,
         mut read: impl FnMut(&Reader<'_>) -> Result<T, MvccError>,

@@ -27,7 +27,7 @@ pub(crate) struct Path {
 
 impl Path {
     /// The branches of the nested transactions, for one traversal.
-    pub fn nested(&self) -> Branches<'_> {
+    pub(crate) fn nested(&self) -> Branches<'_> {
         Branches(self.nested.iter())
     }
 }
@@ -37,7 +37,7 @@ pub(crate) struct Branches<'p>(std::slice::Iter<'p, bool>);
 
 impl Branches<'_> {
     /// Whether the next nested transaction takes its success branch.
-    pub fn take(&mut self) -> bool {
+    pub(crate) fn take(&mut self) -> bool {
         *self.0.next().expect("the path has a branch for every nested transaction")
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct OpCounter {
 }
 
 impl OpCounter {
-    pub fn take(&mut self) -> Work {
+    pub(crate) fn take(&mut self) -> Work {
         let OpCounter {
             ranges,
             puts,

@@ -382,7 +382,7 @@ impl Writer {
         }
         .size();
         self.core.put_bytes.fetch_add(u64::from(size), Ordering::Relaxed);
-        let (outcome, previous_size) = self.core.index.put_sized(key, revision, lease != LeaseId(0), size);
+        let (outcome, previous_size) = self.core.index.put(key, revision, lease != LeaseId(0), size);
         self.account(key, Sizes::of_record(size, false, previous_size));
         let stored = Kv {
             key,

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use compat::url::Url;
-use dial::net::{self, ProxyUse};
+use dial::ProxyUse;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -17,12 +17,12 @@ use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 const TLS_READ_BYTES: usize = 32 << 10;
 
 /// A connection over any transport.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait DialledStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> DialledStream for S {}
 
 /// The connection that [`Dialler::dial`] returns.
-pub type BoxStream = Box<dyn Stream>;
+pub type BoxStream = Box<dyn DialledStream>;
 
 /// Connects to other members.
 pub struct Dialler {
@@ -53,7 +53,7 @@ impl Dialler {
     ///
     /// # Errors
     /// The configured certificate, key or CA files are unusable.
-    pub fn tls(&self) -> Result<Arc<ClientTls>, TlsError> {
+    pub(crate) fn tls(&self) -> Result<Arc<ClientTls>, TlsError> {
         self.tls
             .get_or_init(|| ClientTls::new(self.settings.clone(), self.trust).map(Arc::new))
             .clone()
@@ -63,7 +63,7 @@ impl Dialler {
     /// URL's host. No ALPN protocol is offered, because etcd members advertise HTTP/2 on this port but do not serve it.
     ///
     /// # Errors
-    /// The connection or the handshake fails. [`crate::tls::reason`] gives Go's message for the error.
+    /// The connection or the handshake fails. [`crate::tls::failure_reason`] gives Go's message for the error.
     pub async fn dial(&self, url: &Url) -> io::Result<BoxStream> {
         if url.is_unix() {
             let socket = UnixStream::connect(url.address()).await?;
@@ -77,7 +77,7 @@ impl Dialler {
             true => ProxyUse::Https,
             false => ProxyUse::Http,
         };
-        let socket = net::connect(&host, port.parse().map_err(|_| missing_port())?, self.local, proxy).await?;
+        let socket = dial::connect(&host, port.parse().map_err(|_| missing_port())?, self.local, proxy).await?;
         self.secure(url, socket).await
     }
 
@@ -85,13 +85,13 @@ impl Dialler {
     ///
     /// # Errors
     /// As [`Dialler::dial`], or `TimedOut`.
-    pub async fn dial_within(&self, url: &Url, limit: Duration) -> io::Result<BoxStream> {
+    pub(crate) async fn dial_within(&self, url: &Url, limit: Duration) -> io::Result<BoxStream> {
         tokio::time::timeout(limit, self.dial(url))
             .await
             .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")))
     }
 
-    async fn secure<S: Stream + 'static>(&self, url: &Url, socket: S) -> io::Result<BoxStream> {
+    async fn secure<S: DialledStream + 'static>(&self, url: &Url, socket: S) -> io::Result<BoxStream> {
         if !url.is_secure() {
             return Ok(Box::new(socket));
         }

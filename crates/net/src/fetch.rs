@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use compat::url::Url;
-use dial::http1::Pool;
+use dial::Pool;
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -178,7 +178,7 @@ fn explain(error: &(dyn Error + 'static)) -> String {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<io::Error>() {
-            return crate::tls::reason(error);
+            return crate::tls::failure_reason(error);
         }
         cause = error.source();
     }

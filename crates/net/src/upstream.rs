@@ -15,7 +15,7 @@ use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 ///
 /// # Errors
 /// There is no endpoint, an endpoint is invalid, or the TLS settings are unusable. The message is for the operator.
-pub fn client(
+pub fn upstream_client(
     endpoints: &[String],
     tls: Option<(TlsSettings, Trust)>,
     options: Options,

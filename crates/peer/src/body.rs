@@ -85,7 +85,7 @@ impl RequestBody {
     ///
     /// # Errors
     /// The connection fails, or the idle timeout expires.
-    pub async fn chunk(&mut self) -> Option<io::Result<Bytes>> {
+    pub(crate) async fn chunk(&mut self) -> Option<io::Result<Bytes>> {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 

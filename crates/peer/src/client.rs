@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dial::http1::Pool;
-pub(crate) use dial::http1::SendError as Unanswered;
+use dial::Pool;
+pub(crate) use dial::SendError as Unanswered;
 use http::response::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
@@ -81,7 +81,7 @@ pub(crate) struct HttpClient {
 }
 
 impl HttpClient {
-    pub fn new(shared: Arc<Shared>, idle_timeout: Option<Duration>) -> HttpClient {
+    pub(crate) fn new(shared: Arc<Shared>, idle_timeout: Option<Duration>) -> HttpClient {
         HttpClient {
             shared,
             idle_timeout,
@@ -91,22 +91,30 @@ impl HttpClient {
     }
 
     /// Sends a request and reads the entire response.
-    pub async fn send(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
+    pub(crate) async fn send(
+        &mut self,
+        url: &PeerUrl,
+        request: Request<Body>,
+    ) -> Result<(StatusCode, Bytes), Unanswered> {
         self.exchange(url, request).await.map(|(head, body)| (head.status, body))
     }
 
     /// Whether the last request has opened a connection.
-    pub fn has_dialed(&self) -> bool {
+    pub(crate) fn has_dialed(&self) -> bool {
         self.has_dialed.load(Ordering::Relaxed)
     }
 
     /// Closes the connection, so that the next request opens a new one.
-    pub fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.pool = None;
     }
 
     /// As [`HttpClient::send`], with the response's headers.
-    pub async fn exchange(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(Parts, Bytes), Unanswered> {
+    pub(crate) async fn exchange(
+        &mut self,
+        url: &PeerUrl,
+        request: Request<Body>,
+    ) -> Result<(Parts, Bytes), Unanswered> {
         self.has_dialed.store(false, Ordering::Relaxed);
         self.pool.take_if(|(pool_url, _)| pool_url != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {

@@ -52,7 +52,7 @@ pub(crate) struct Deadlines<S> {
 }
 
 impl<S> Deadlines<S> {
-    pub fn new(inner: S, read: Option<Duration>, write: Option<Duration>) -> Deadlines<S> {
+    pub(crate) fn new(inner: S, read: Option<Duration>, write: Option<Duration>) -> Deadlines<S> {
         let idle_timeout = |limit| IdleTimeout {
             limit,
             waiting_since: None,

@@ -5,7 +5,7 @@
 //! images as bytes. It does not set up TLS either: outgoing connections come from a [`Connect`], and the caller passes
 //! accepted ones to [`Transport::serve`].
 
-pub mod codec;
+mod codec;
 
 mod body;
 mod client;
@@ -20,7 +20,7 @@ mod pipeline;
 mod probe;
 mod reader;
 mod response;
-pub mod serve;
+mod serve;
 mod shared;
 mod silence;
 mod snapshot;
@@ -31,14 +31,17 @@ mod version;
 mod writer;
 
 pub use body::{Body, RequestBody};
+pub use codec::{
+    CodecError, Frame, MessageDecoder, MsgAppDecoder, MsgAppEncoder, decode_message, encode_message,
+    put_msgapp_heartbeat, put_stream_message,
+};
 pub use hooks::{
     BoxFuture, Connect, Host, Io, Level, Log, Metrics, NoLog, NoMetrics, PeerEndpoints, RECEIVE_QUEUE, Refusal,
     StreamVerdict, Value,
 };
-pub use pipeline::PIPELINE_QUEUE;
-pub use serve::serve_once;
-pub use shared::{Config, ConfigError, INCARNATION_HEADER, Timing};
-pub use snapshot::{Image, ImageReader, ImageWriter, SNAPSHOTS_IN_FLIGHT, image};
+pub use serve::serve_one_request;
+pub use shared::{Config, INCARNATION_HEADER, Timing};
+pub use snapshot::{ImageReader, ImageWriter, image};
 pub use transport::Transport;
-pub use url::{PeerUrl, UrlError};
-pub use writer::{STREAM_QUEUE, StreamBody, StreamKind};
+pub use url::PeerUrl;
+pub use writer::StreamKind;

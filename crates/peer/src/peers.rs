@@ -39,7 +39,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Peer {
+    pub(crate) fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Peer {
         let urls = Arc::new(UrlPicker::new(urls));
         let status = Arc::new(Status::new(shared.clone(), id));
         let message = Arc::new(StreamWriter::new(StreamKind::Message));
@@ -77,12 +77,12 @@ impl Peer {
         }
     }
 
-    pub fn update(&self, urls: Vec<PeerUrl>) {
+    pub(crate) fn update(&self, urls: Vec<PeerUrl>) {
         self.urls.update(urls);
     }
 
     /// Queues a message, or drops it if the queue is full. Never blocks.
-    pub fn send(&self, message: Message) {
+    pub(crate) fn send(&self, message: Message) {
         if let Err((message, channel)) = self.try_enqueue(message) {
             report_dropped(&self.shared, self.id, message, channel);
         }
@@ -108,7 +108,7 @@ impl Peer {
     }
 
     /// Sends a note on these streams, or else through the pipeline. Returns whether it was queued.
-    pub fn send_note(&self, note: Bytes, streams: &[StreamKind]) -> bool {
+    pub(crate) fn send_note(&self, note: Bytes, streams: &[StreamKind]) -> bool {
         let message = notes::wrap(self.shared.id(), self.id, note);
         let mut is_queued = false;
         for stream in streams.iter().map(|kind| self.stream_writer(*kind)) {
@@ -119,18 +119,18 @@ impl Peer {
         is_queued || is_alive && !self.message.is_open() && self.pipeline.try_enqueue(message).is_ok()
     }
 
-    pub fn check_path(&self) {
+    pub(crate) fn check_path(&self) {
         self.path_check_due.notify_one();
     }
 
     /// Starts writing the messages that `send` queued on the streams.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         self.msgapp.flush(&self.shared, self.id);
         self.message.flush(&self.shared, self.id);
     }
 
     /// Ends the transfers of earlier terms, because the peer would discard their snapshots.
-    pub fn snapshot_sender(&self, term: u64) -> SnapshotSender {
+    pub(crate) fn snapshot_sender(&self, term: u64) -> SnapshotSender {
         self.snapshot_term.send_modify(|highest| *highest = term.max(*highest));
         SnapshotSender {
             shared: self.shared.clone(),
@@ -142,13 +142,18 @@ impl Peer {
         }
     }
 
-    pub fn attach(&self, kind: StreamKind, direct_writer: Option<DirectWriter>, accepts_notes: bool) -> StreamBody {
+    pub(crate) fn attach(
+        &self,
+        kind: StreamKind,
+        direct_writer: Option<DirectWriter>,
+        accepts_notes: bool,
+    ) -> StreamBody {
         self.stream_writer(kind)
             .attach(&self.shared, self.id, &self.status, direct_writer, accepts_notes)
     }
 
     /// Whether the peer has a connection open for this outgoing stream.
-    pub fn is_attached(&self, kind: StreamKind) -> bool {
+    pub(crate) fn is_attached(&self, kind: StreamKind) -> bool {
         self.stream_writer(kind).is_open()
     }
 
@@ -175,7 +180,7 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    pub fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Remote {
+    pub(crate) fn start(shared: &Arc<Shared>, id: MemberId, urls: Vec<PeerUrl>) -> Remote {
         let urls = Arc::new(UrlPicker::new(urls));
         let status = Arc::new(Status::new(shared.clone(), id));
         Remote {
@@ -185,7 +190,7 @@ impl Remote {
         }
     }
 
-    pub fn send(&self, message: Message) {
+    pub(crate) fn send(&self, message: Message) {
         if let Err(message) = self.pipeline.try_enqueue(message) {
             report_dropped(&self.shared, self.id, message, "pipeline");
         }

@@ -21,7 +21,7 @@ use crate::status::Status;
 use crate::url::{PeerUrl, UrlPicker};
 
 /// Capacity of a pipeline's queue, in messages.
-pub const PIPELINE_QUEUE: usize = 64;
+pub(crate) const PIPELINE_QUEUE: usize = 64;
 /// Maximum POSTs in flight per pipeline.
 const WORKERS: usize = 4;
 
@@ -44,7 +44,7 @@ pub(crate) enum PostError {
 }
 
 impl Pipeline {
-    pub fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<UrlPicker>, status: &Arc<Status>) -> Pipeline {
+    pub(crate) fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<UrlPicker>, status: &Arc<Status>) -> Pipeline {
         let (queue, queued) = mpsc::channel(PIPELINE_QUEUE);
         let queued = Arc::new(Mutex::new(queued));
         let reset = watch::Sender::new(());
@@ -68,13 +68,13 @@ impl Pipeline {
 
     /// A send on it closes the pipeline's connections, with the POSTs in flight. Whatever silenced a stream has
     /// probably silenced them too.
-    pub fn reset_signal(&self) -> watch::Sender<()> {
+    pub(crate) fn reset_signal(&self) -> watch::Sender<()> {
         self.reset.clone()
     }
 
     /// Returns the message if the queue is full.
     #[allow(clippy::result_large_err)] // returns the argument to the caller
-    pub fn try_enqueue(&self, message: Message) -> Result<(), Message> {
+    pub(crate) fn try_enqueue(&self, message: Message) -> Result<(), Message> {
         self.queue.try_send(message).map_err(|error| match error {
             TrySendError::Full(message) | TrySendError::Closed(message) => message,
         })

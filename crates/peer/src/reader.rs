@@ -101,7 +101,7 @@ enum StreamEnd {
 
 impl Reader {
     /// Reads until the task is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let (reader, mut tasks) = (Arc::new(self), JoinSet::new());
         let (mut had_stream, mut current) = (false, None::<Arc<OpenStream>>);
         loop {

@@ -62,7 +62,7 @@ fn request(path: &str, headers: &HeaderMap) -> Vec<u8> {
 
 impl<S: Io> StreamResponse<S> {
     /// Sends a GET, and reads the response up to its body.
-    pub async fn get(mut io: S, path: &str, headers: &HeaderMap) -> io::Result<StreamResponse<S>> {
+    pub(crate) async fn get(mut io: S, path: &str, headers: &HeaderMap) -> io::Result<StreamResponse<S>> {
         io.write_all(&request(path, headers)).await?;
         io.flush().await?;
         let mut response = StreamResponse {
@@ -115,7 +115,7 @@ impl<S: Io> StreamResponse<S> {
     }
 
     /// The next bytes of the body; `None` at its end.
-    pub async fn next(&mut self) -> io::Result<Option<BytesMut>> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<BytesMut>> {
         loop {
             let unread = &self.unread[..];
             let up_to = |left: u64| left.min(unread.len() as u64);
@@ -149,7 +149,7 @@ impl<S: Io> StreamResponse<S> {
     }
 
     /// Reads the entire body, up to `limit` bytes.
-    pub async fn read_all(&mut self, limit: usize) -> io::Result<Vec<u8>> {
+    pub(crate) async fn read_all(&mut self, limit: usize) -> io::Result<Vec<u8>> {
         let mut buffer = Vec::new();
         while let Some(bytes) = self.next().await? {
             if buffer.len() + bytes.len() > limit {

@@ -27,18 +27,6 @@ use crate::transport::Transport;
 ///
 /// # Errors
 /// The connection failed, or the request did not arrive within `timeout`.
-pub async fn serve_once(
-    stream: impl Io + 'static,
-    timeout: Duration,
-    answer: impl Fn(&str, &HeaderMap) -> Response<Bytes>,
-) -> io::Result<()> {
-    serve_one_request(stream, timeout, |uri, headers| answer(uri.path(), headers)).await
-}
-
-/// As [`serve_once`], for an `answer` that also needs the query.
-///
-/// # Errors
-/// As [`serve_once`].
 pub async fn serve_one_request(
     stream: impl Io + 'static,
     timeout: Duration,

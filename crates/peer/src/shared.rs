@@ -109,7 +109,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub fn new(
+    pub(crate) fn new(
         config: Config,
         host: Arc<dyn Host>,
         connector: Arc<dyn Connect>,
@@ -138,12 +138,12 @@ impl Shared {
         })
     }
 
-    pub fn id(&self) -> MemberId {
+    pub(crate) fn id(&self) -> MemberId {
         self.config.id
     }
 
     /// Logs with `local-member-id` as the first field, as etcd does.
-    pub fn log(&self, level: Level, message: &str, fields: &[(&'static str, Value)]) {
+    pub(crate) fn log(&self, level: Level, message: &str, fields: &[(&'static str, Value)]) {
         if !self.log.is_on(level) {
             return;
         }
@@ -153,7 +153,7 @@ impl Shared {
     }
 
     /// Reports a message that was dropped before any of it was sent.
-    pub fn report_unsent(&self, peer: MemberId, message: Message) {
+    pub(crate) fn report_unsent(&self, peer: MemberId, message: Message) {
         if notes::is_note(&message) {
             return;
         }
@@ -164,7 +164,7 @@ impl Shared {
     }
 
     /// Checks that the sender was not removed, and that the message is addressed to this member.
-    pub fn check_message(&self, message: &Message) -> Result<(), DeliveryError> {
+    pub(crate) fn check_message(&self, message: &Message) -> Result<(), DeliveryError> {
         let (from, to) = (MemberId(message.from()), MemberId(message.to()));
         if self.host.is_removed(from) {
             self.warn_rate_limited("rejected Raft message from removed member", &[("removed-member-id", from.into())]);
@@ -182,7 +182,7 @@ impl Shared {
     }
 
     /// Logs a warning at most once per `WARNING_INTERVAL` for each `message`.
-    pub fn warn_rate_limited(&self, message: &'static str, fields: &[(&'static str, Value)]) {
+    pub(crate) fn warn_rate_limited(&self, message: &'static str, fields: &[(&'static str, Value)]) {
         let mut last_warned = self.last_warned.lock();
         if last_warned.get(message).is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
             last_warned.insert(message, Instant::now());
@@ -192,7 +192,7 @@ impl Shared {
     }
 
     /// Passes a received message to the host.
-    pub fn deliver(&self, message: Message) -> Result<(), DeliveryError> {
+    pub(crate) fn deliver(&self, message: Message) -> Result<(), DeliveryError> {
         self.check_message(&message)?;
         if notes::is_note(&message) {
             self.host.note(MemberId(message.from()), message.context.unwrap_or_default());
@@ -224,7 +224,7 @@ pub(crate) enum DeliveryError {
 pub(crate) struct Task(JoinHandle<()>);
 
 impl Task {
-    pub fn spawn(shared: &Shared, work: impl Future<Output = ()> + Send + 'static) -> Task {
+    pub(crate) fn spawn(shared: &Shared, work: impl Future<Output = ()> + Send + 'static) -> Task {
         Task(shared.runtime.spawn(work))
     }
 }

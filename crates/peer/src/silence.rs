@@ -48,7 +48,7 @@ pub(crate) struct OpenStream {
 
 impl OpenStream {
     /// `election` is the timeout that the peer has announced.
-    pub fn new(election: Option<Duration>) -> OpenStream {
+    pub(crate) fn new(election: Option<Duration>) -> OpenStream {
         OpenStream {
             limit: election.map(|election| MIN_LIMIT.max(election * 3 / 4)),
             activity: Mutex::default(),
@@ -56,7 +56,7 @@ impl OpenStream {
         }
     }
 
-    pub fn received_bytes(&self, false_alarms: &FalseAlarms) {
+    pub(crate) fn received_bytes(&self, false_alarms: &FalseAlarms) {
         let mut activity = self.activity.lock();
         activity.heard_at = activity.heard_at.map(|_| Instant::now());
         if std::mem::take(&mut activity.is_silent) {
@@ -64,28 +64,28 @@ impl OpenStream {
         }
     }
 
-    pub fn received_note(&self) {
+    pub(crate) fn received_note(&self) {
         self.activity.lock().heard_at.get_or_insert_with(Instant::now);
     }
 
-    pub fn mark_replaced(&self) {
+    pub(crate) fn mark_replaced(&self) {
         self.activity.lock().is_replaced = true;
     }
 
-    pub fn is_replaced(&self) -> bool {
+    pub(crate) fn is_replaced(&self) -> bool {
         self.activity.lock().is_replaced
     }
 
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.ended.send_replace(true);
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         *self.ended.borrow()
     }
 
     /// Completes when the stream has ended or gone silent.
-    pub async fn failed(&self, false_alarms: &FalseAlarms) {
+    pub(crate) async fn failed(&self, false_alarms: &FalseAlarms) {
         let silent = async {
             let Some(limit) = self.limit else {
                 return std::future::pending().await;

@@ -26,7 +26,7 @@ use crate::status::Status;
 use crate::url::UrlPicker;
 
 /// Maximum outgoing snapshots in flight, across all peers.
-pub const SNAPSHOTS_IN_FLIGHT: usize = 16;
+pub(crate) const SNAPSHOTS_IN_FLIGHT: usize = 16;
 /// Capacity of an outgoing image's queue, in chunks.
 const IMAGE_QUEUE: usize = 8;
 
@@ -87,7 +87,7 @@ impl Image {
         Image { parts, ..self }
     }
 
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
@@ -161,7 +161,7 @@ pub(crate) struct SnapshotSender {
 
 impl SnapshotSender {
     /// Sends the snapshot, and always reports the outcome to Raft.
-    pub async fn run(mut self, message: Message, image: Image) {
+    pub(crate) async fn run(mut self, message: Message, image: Image) {
         let started = Instant::now();
         let size = image.size();
         let index = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref()).map_or(0, |m| m.index());

@@ -17,7 +17,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub fn new(shared: Arc<Shared>, peer: MemberId) -> Status {
+    pub(crate) fn new(shared: Arc<Shared>, peer: MemberId) -> Status {
         Status {
             shared,
             peer,
@@ -25,12 +25,12 @@ impl Status {
         }
     }
 
-    pub fn active_since(&self) -> Option<Instant> {
+    pub(crate) fn active_since(&self) -> Option<Instant> {
         *self.since.lock()
     }
 
     /// Records a successful exchange with the peer.
-    pub fn activate(&self) {
+    pub(crate) fn activate(&self) {
         let mut since = self.since.lock();
         if since.is_some() {
             return;
@@ -43,7 +43,7 @@ impl Status {
     }
 
     /// Records that `action` failed on `source`. Only the transition to inactive is logged as a warning.
-    pub fn deactivate(&self, source: &str, action: &str, reason: &str) {
+    pub(crate) fn deactivate(&self, source: &str, action: &str, reason: &str) {
         let text = || format!("failed to {action} {} on {source} ({reason})", self.peer);
         let mut since = self.since.lock();
         if since.take().is_none() {

@@ -88,7 +88,7 @@ impl Transport {
     ///
     /// # Errors
     /// `urls` is empty, or has an invalid URL.
-    pub fn add_remote(&self, id: MemberId, urls: &[String]) -> Result<(), UrlError> {
+    pub(crate) fn add_remote(&self, id: MemberId, urls: &[String]) -> Result<(), UrlError> {
         let urls = parse_all(urls)?;
         let mut members = self.members.write();
         // A peer has its own pipeline, so it needs no remote.

@@ -23,7 +23,7 @@ pub struct UrlError(String);
 impl PeerUrl {
     /// # Errors
     /// The scheme is unsupported, or a TCP address is not `host:port`.
-    pub fn parse(text: &str) -> Result<PeerUrl, UrlError> {
+    pub(crate) fn parse(text: &str) -> Result<PeerUrl, UrlError> {
         let text = text.trim();
         let invalid = || UrlError(text.to_owned());
         let (scheme, address) = text.split_once("://").ok_or_else(invalid)?;
@@ -60,11 +60,6 @@ impl PeerUrl {
         })
     }
 
-    /// Whether the scheme uses TLS.
-    pub fn is_secure(&self) -> bool {
-        self.secure
-    }
-
     /// Whether the address is a Unix socket.
     pub fn is_unix(&self) -> bool {
         self.unix
@@ -76,7 +71,8 @@ impl PeerUrl {
     }
 
     /// The host without port or brackets, for use as the TLS server name.
-    pub fn host(&self) -> &str {
+    #[cfg(test)]
+    pub(crate) fn host(&self) -> &str {
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
     }
@@ -90,7 +86,7 @@ impl fmt::Display for PeerUrl {
 
 /// # Errors
 /// `texts` is empty, or has an invalid URL.
-pub fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
+pub(crate) fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
     if texts.is_empty() {
         return Err(UrlError(String::new()));
     }
@@ -103,25 +99,25 @@ pub(crate) struct UrlPicker {
 }
 
 impl UrlPicker {
-    pub fn new(urls: Vec<PeerUrl>) -> UrlPicker {
+    pub(crate) fn new(urls: Vec<PeerUrl>) -> UrlPicker {
         assert!(!urls.is_empty(), "a peer needs at least one URL");
         UrlPicker {
             inner: Mutex::new((urls, 0)),
         }
     }
 
-    pub fn update(&self, urls: Vec<PeerUrl>) {
+    pub(crate) fn update(&self, urls: Vec<PeerUrl>) {
         assert!(!urls.is_empty(), "a peer needs at least one URL");
         *self.inner.lock() = (urls, 0);
     }
 
-    pub fn pick(&self) -> PeerUrl {
+    pub(crate) fn pick(&self) -> PeerUrl {
         let inner = self.inner.lock();
         inner.0[inner.1].clone()
     }
 
     /// Advances to the next URL, unless another task has already moved past `url`.
-    pub fn mark_failed(&self, url: &PeerUrl) {
+    pub(crate) fn mark_failed(&self, url: &PeerUrl) {
         let mut inner = self.inner.lock();
         let (urls, picked) = &mut *inner;
         if urls[*picked] == *url {

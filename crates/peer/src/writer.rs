@@ -23,7 +23,7 @@ use crate::shared::Shared;
 use crate::status::Status;
 
 /// Capacity of a stream's queue, in messages.
-pub const STREAM_QUEUE: usize = 4096;
+pub(crate) const STREAM_QUEUE: usize = 4096;
 /// Maximum messages per chunk.
 const CHUNK_MESSAGES: usize = 2048;
 /// A chunk takes no further message once it has this many bytes.
@@ -42,7 +42,7 @@ pub enum StreamKind {
 
 impl StreamKind {
     /// The name in the URL path.
-    pub fn path_name(self) -> &'static str {
+    pub(crate) fn path_name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "msgapp",
             StreamKind::Message => "message",
@@ -50,7 +50,7 @@ impl StreamKind {
     }
 
     /// The name in log messages.
-    pub fn log_name(self) -> &'static str {
+    pub(crate) fn log_name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "stream MsgApp v2",
             StreamKind::Message => "stream Message",
@@ -128,7 +128,7 @@ pub(crate) struct StreamWriter {
 }
 
 impl StreamWriter {
-    pub fn new(kind: StreamKind) -> StreamWriter {
+    pub(crate) fn new(kind: StreamKind) -> StreamWriter {
         StreamWriter {
             kind,
             attached: Mutex::new(None),
@@ -138,7 +138,7 @@ impl StreamWriter {
 
     /// Queues a message, which is sent on the next [`StreamWriter::flush`].
     #[allow(clippy::result_large_err)] // returns the argument to the caller
-    pub fn try_enqueue(&self, message: Message) -> Result<(), EnqueueError> {
+    pub(crate) fn try_enqueue(&self, message: Message) -> Result<(), EnqueueError> {
         let attached = self.attached.lock();
         let Some(connection) = attached.as_ref().filter(|stream| stream.accepts_notes || !is_note(&message)) else {
             return Err(EnqueueError::Closed(message));
@@ -155,7 +155,7 @@ impl StreamWriter {
     }
 
     /// Writes the queued messages directly if the connection is idle. Otherwise wakes the connection's task.
-    pub fn flush(&self, shared: &Shared, peer: MemberId) {
+    pub(crate) fn flush(&self, shared: &Shared, peer: MemberId) {
         let Some(connection) = self.attached.lock().clone() else { return };
         let mut queue = connection.queue.lock();
         if queue.queued.is_empty() {
@@ -200,12 +200,12 @@ impl StreamWriter {
         }
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.attached.lock().is_some()
     }
 
     /// Waits until no connection is attached.
-    pub async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         loop {
             let detached = self.detached.notified();
             if !self.is_open() {
@@ -216,14 +216,14 @@ impl StreamWriter {
     }
 
     /// Ends the stream once the queued messages are written.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         if let Some(connection) = self.attached.lock().take() {
             close(&connection.queue);
         }
     }
 
     /// Attaches a new connection, closes any previous one, and returns the response body.
-    pub fn attach(
+    pub(crate) fn attach(
         self: &Arc<StreamWriter>,
         shared: &Arc<Shared>,
         peer: MemberId,

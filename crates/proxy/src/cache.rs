@@ -18,7 +18,7 @@ const MAX_ENTRIES: usize = 2048;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// `(key, range_end)` as in etcd: an empty end means a single key, and a zero byte means no upper bound.
-pub type Interval = (Bytes, Bytes);
+pub(crate) type Interval = (Bytes, Bytes);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct CacheKey {
@@ -35,19 +35,19 @@ struct Entry {
 }
 
 /// Permits filling an entry, unless a write invalidates it or a later read replaces it first.
-pub struct Ticket {
+pub(crate) struct Ticket {
     key: CacheKey,
     id: u64,
 }
 
-pub enum Lookup {
+pub(crate) enum Lookup {
     Hit(Bytes),
     /// The caller forwards the read, and passes the response to [`Cache::fill`].
     Miss(Ticket),
 }
 
 #[derive(Default)]
-pub struct Cache {
+pub(crate) struct Cache {
     state: Mutex<State>,
 }
 
@@ -59,7 +59,7 @@ struct State {
 
 impl Cache {
     /// Returns the cached response, or reserves an entry for it. A linearizable read always misses.
-    pub fn lookup(&self, token: &[u8], request: &RangeRequest) -> Lookup {
+    pub(crate) fn lookup(&self, token: &[u8], request: &RangeRequest) -> Lookup {
         // The response to a linearizable read can serve later serializable ones, so both use the same key.
         let normalized = RangeRequest {
             serializable: true,
@@ -93,7 +93,7 @@ impl Cache {
         Lookup::Miss(Ticket { key, id })
     }
 
-    pub fn fill(&self, ticket: Ticket, response: &Bytes) {
+    pub(crate) fn fill(&self, ticket: Ticket, response: &Bytes) {
         let mut state = self.state.lock();
         let entry = state.entries.get_mut(&ticket.key);
         if let Some(entry) = entry.filter(|entry| entry.ticket == ticket.id && response.len() <= MAX_RESPONSE_BYTES) {
@@ -102,22 +102,22 @@ impl Cache {
     }
 
     /// Removes the entries that overlap `written`, including those whose response is still in flight.
-    pub fn invalidate(&self, written: &[Interval]) {
+    pub(crate) fn invalidate(&self, written: &[Interval]) {
         let mut state = self.state.lock();
         let touched = |entry: &Entry| written.iter().any(|interval| overlap(&entry.interval, interval));
         state.entries.retain(|_, entry| !touched(entry));
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.state.lock().entries.clear();
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.state.lock().entries.len()
     }
 }
 
-pub fn overlap(a: &Interval, b: &Interval) -> bool {
+pub(crate) fn overlap(a: &Interval, b: &Interval) -> bool {
     starts_before_end(a, b) && starts_before_end(b, a)
 }
 

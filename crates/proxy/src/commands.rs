@@ -6,7 +6,7 @@ use compat::cobra::{Command, Flag, Kind, Values};
 use config::{Exit, print_stderr, print_stdout};
 
 /// Runs a command to completion.
-pub type Run = fn(&Values) -> Exit;
+pub(crate) type Run = fn(&Values) -> Exit;
 
 /// The subcommands of `etcd`. Without one, it runs a member, whose flags are defined in the `config` crate.
 pub static ETCD: Command<Run> = Command {
@@ -277,7 +277,7 @@ const PROXY: &[Flag] = &[
 ];
 
 /// Runs the subcommand in `arguments`, which start with the program name. Returns `None` if there is no subcommand.
-pub fn run(arguments: &[String]) -> Option<Exit> {
+pub fn run_subcommand(arguments: &[String]) -> Option<Exit> {
     let args: Vec<OsString> = arguments.iter().skip(1).map(OsString::from).collect();
     let first = args.first()?;
     ETCD.commands.iter().find(|command| first == command.name())?;

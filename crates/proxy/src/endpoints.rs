@@ -11,9 +11,9 @@ use client::Client;
 use compat::url;
 use config::arguments;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use gateway::{Body, BoxFuture, ListenerKind, Peer, Site, health, profile, response};
+use gateway::{Body, BoxFuture, ListenerKind, Peer, Site, profile, response};
 use http::{Method, Request, Response, StatusCode};
-use net::fetch::{Call, Client as Fetcher};
+use net::{Call, Client as Fetcher};
 use telemetry::metrics::{Format, Metrics, render};
 
 use super::upstream::Upstream;
@@ -26,7 +26,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long, the next member is queried too, so that a frozen one does not use up a scrape's timeout.
 const METRICS_STAGGER: Duration = Duration::from_secs(2);
 
-pub struct HttpEndpoints {
+pub(crate) struct HttpEndpoints {
     pub cluster: Upstream,
     /// A client of this proxy's advertised address.
     pub self_client: Option<Client>,
@@ -55,7 +55,7 @@ impl Site for HttpEndpoints {
                     } else {
                         self.proxy_health().await
                     };
-                    health::verdict(reason.err().as_deref())
+                    gateway::health_verdict(reason.err().as_deref())
                 }
                 path => match path.strip_prefix("/debug/pprof/") {
                     Some(name) if self.profiles && kind == ListenerKind::Client => {

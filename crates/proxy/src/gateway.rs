@@ -14,12 +14,12 @@ use compat::strconv::quote;
 use compat::url::split_host_port;
 use config::{Exit, arguments, print_stdout};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use net::accept::{self, ConnectionLimiter, Incoming, Listener};
+use net::{ConnectionLimiter, Incoming, Listener};
 use telemetry::log::{self, error_field, field};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::discover;
+use crate::discovery::discover;
 
 /// For endpoints without a port.
 const DEFAULT_PORT: &str = "2379";
@@ -29,7 +29,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
 /// Runs the gateway until the process is killed. Returns only if startup fails.
-pub fn start(values: &Values) -> Exit {
+pub(crate) fn start(values: &Values) -> Exit {
     log::info("Running: ", &[field("args", arguments())]);
     let run = || {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -82,7 +82,7 @@ async fn serve(values: &Values) -> Result<(), String> {
     let dispatch = |incoming: Incoming| drop(tokio::spawn(gateway.clone().forward(incoming)));
     // The gateway has no graceful shutdown, and leaves connection limits to the members.
     let (_stop, never) = watch::channel(false);
-    accept::accept(listener, ConnectionLimiter::new(u64::MAX), never, dispatch).await;
+    net::accept(listener, ConnectionLimiter::new(u64::MAX), never, dispatch).await;
     Ok(())
 }
 

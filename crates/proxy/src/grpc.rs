@@ -8,25 +8,20 @@ use client::{Client, Options as ClientOptions};
 use compat::cobra::Values;
 use compat::url::{self, split_host_port};
 use config::{Exit, check_tls_versions, tls_version};
-use gateway::ListenerKind;
-use gateway::workers::{ListenerConfig, Workers};
-use net::accept::{Admission, ConnectionLimiter, Listener};
-use net::dialler::Dialler;
-use net::fetch::Client as Fetcher;
-use net::tls::{self, ServerTls, TlsSettings, Trust};
-use net::upstream;
+use gateway::{ListenerConfig, ListenerKind, Workers};
+use net::{Admission, Client as Fetcher, ConnectionLimiter, Dialler, Listener, ServerTls, TlsSettings, Trust};
 use telemetry::log::{self, Level, error_field, field};
 use telemetry::metrics::Metrics;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use super::discover;
 use super::endpoints::HttpEndpoints;
 use super::leasing::Leasing;
 use super::namespace::Namespace;
 use super::registry::Registry;
 use super::services::{Options, Services};
 use super::upstream::Upstream;
+use crate::discovery::discover;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in flight may continue after SIGTERM or SIGINT. Watches never end, and no client can connect
@@ -34,7 +29,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs the proxy until SIGTERM or SIGINT. A nonzero `Exit` means that startup failed.
-pub fn start(values: &Values) -> Exit {
+pub(crate) fn start(values: &Values) -> Exit {
     let level = if values.flag("debug") { Level::Debug } else { Level::Info };
     log::install(log::Logger::new(level, log::Format::Json, log::Sinks::stderr()));
     let run = || {
@@ -101,7 +96,7 @@ async fn serve(values: &Values) -> Result<(), String> {
         .map_err(|limit| format!("file descriptor limit of {limit} is too low"))?;
     let (stop, shutdown) = watch::channel(false);
     let threads = host::workers();
-    let workers = Workers::start(threads, shutdown).map_err(|error| error.to_string())?;
+    let workers = Workers::start(threads, shutdown, || ()).map_err(|error| error.to_string())?;
     let listener_config = ListenerConfig {
         services: Services::new(cluster.upstream, options, metrics),
         http: endpoints,
@@ -200,7 +195,7 @@ fn server_tls_settings(values: &Values) -> Result<Option<TlsSettings>, String> {
         let host = split_host_port(values.text("listen-addr")).map(|(host, _)| host);
         let years = values.uint("self-signed-cert-validity");
         let generated =
-            tls::auto::certificate(&directory, &Vec::from_iter(host), years).map_err(|error| error.to_string())?;
+            net::auto_certificate(&directory, &Vec::from_iter(host), years).map_err(|error| error.to_string())?;
         (settings.cert_file, settings.key_file) = generated;
     }
     settings.crl_file = values.text("client-crl-file").to_owned();
@@ -258,7 +253,7 @@ impl Cluster {
         let tls = (settings, trust);
         let cluster_tls = tls.clone();
         let connect = move |endpoints: &[String]| {
-            upstream::client(endpoints, secure.then(|| cluster_tls.clone()), options.clone())
+            net::upstream_client(endpoints, secure.then(|| cluster_tls.clone()), options.clone())
         };
         let client = connect(&endpoints).map_err(|error| error.to_string())?;
         let upstream = Upstream::new(client, Namespace::new(values.text("namespace")));
@@ -284,7 +279,7 @@ fn self_client(address: &str, settings: Option<TlsSettings>) -> Result<Client, S
         dial_timeout: DIAL_TIMEOUT,
         ..ClientOptions::default()
     };
-    upstream::client(&[address.to_owned()], tls, options).map_err(|error| error.to_string())
+    net::upstream_client(&[address.to_owned()], tls, options).map_err(|error| error.to_string())
 }
 
 /// The common name of the first certificate in `file`. Returns `None` for an unusable file, which is reported later.

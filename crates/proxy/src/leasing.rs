@@ -10,7 +10,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::response_op::Response;
@@ -20,10 +19,9 @@ use api::pb::etcdserverpb::{
 };
 use api::pb::mvccpb::KeyValue;
 use api::pb::mvccpb::event::EventType;
-use api::{Code, Error};
+use api::{Code, Error, METHODS, Method};
 use bytes::Bytes;
-use client::lease::LeaseKeeper;
-use client::{Client, Watch};
+use client::{Client, LeaseKeeper, Watch};
 use futures_util::future::try_join_all;
 use http2::{Context, Status};
 use parking_lot::Mutex;
@@ -48,7 +46,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REACQUIRE_DELAY: Duration = Duration::from_secs(2);
 const REVOKE: &[u8] = b"REVOKE";
 
-pub struct Leasing {
+pub(crate) struct Leasing {
     upstream: Upstream,
     /// The prefix of the owner keys, relative to `--namespace`.
     owners: Namespace,
@@ -137,7 +135,7 @@ impl Drop for WriteGuard<'_> {
 
 impl Leasing {
     /// Starts the task that maintains the lease for the rest of the process. Returns `None` if `prefix` is empty.
-    pub fn start(prefix: &str, upstream: Upstream) -> Option<Arc<Leasing>> {
+    pub(crate) fn start(prefix: &str, upstream: Upstream) -> Option<Arc<Leasing>> {
         let leasing = Arc::new(Leasing {
             owners: Namespace::new(prefix)?,
             upstream,
@@ -150,7 +148,7 @@ impl Leasing {
 
     /// Serves a plain linearizable read of one key, and acquires the key if it is free. With `None`, the caller
     /// forwards the read.
-    pub async fn range(&self, cx: &Context, request: &RangeRequest) -> Option<Bytes> {
+    pub(crate) async fn range(&self, cx: &Context, request: &RangeRequest) -> Option<Bytes> {
         let key = &request.key;
         if key.is_empty() || *request != single_key_read(key) {
             return None;
@@ -252,7 +250,7 @@ impl Leasing {
 
     /// Performs a write once no other proxy owns a key in `written`. Revokes their ownership, and waits for the
     /// release.
-    pub async fn write(&self, cx: &Context, request: Request, written: &[Interval]) -> Result<Bytes, Status> {
+    pub(crate) async fn write(&self, cx: &Context, request: Request, written: &[Interval]) -> Result<Bytes, Status> {
         let mut writing = WriteGuard::begin(self, written);
         loop {
             let guard = |keys: &Interval| {

@@ -3,13 +3,12 @@
 //! The prefix is added to requests and stripped from responses. Lock and election calls are not rewritten, as in etcd's
 //! proxy.
 
-use api::Error;
-use api::methods::Method;
 use api::pb::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RangeStreamResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
 };
 use api::pb::mvccpb::KeyValue;
+use api::{Error, Method};
 use bytes::Bytes;
 use prost::{DecodeError, Message};
 
@@ -17,7 +16,7 @@ use prost::{DecodeError, Message};
 const OPEN_END: &[u8] = &[0];
 
 #[derive(Clone, Debug)]
-pub struct Namespace {
+pub(crate) struct Namespace {
     prefix: Bytes,
     /// The first key after all keys with the prefix.
     end: Bytes,
@@ -25,7 +24,7 @@ pub struct Namespace {
 
 impl Namespace {
     /// Returns `None` if `prefix` is empty.
-    pub fn new(prefix: &str) -> Option<Namespace> {
+    pub(crate) fn new(prefix: &str) -> Option<Namespace> {
         let mut end = prefix.as_bytes().to_vec();
         while end.pop_if(|last| *last == 0xff).is_some() {}
         match end.last_mut() {
@@ -43,7 +42,7 @@ impl Namespace {
     }
 
     /// Adds the prefix to a range. An unbounded range ends where the namespace ends.
-    pub fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) {
+    pub(crate) fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) {
         *key = self.with_prefix(key);
         if range_end == OPEN_END {
             range_end.clone_from(&self.end);
@@ -52,14 +51,14 @@ impl Namespace {
         }
     }
 
-    pub fn strip(&self, kv: &mut KeyValue) {
+    pub(crate) fn strip(&self, kv: &mut KeyValue) {
         if kv.key.starts_with(&self.prefix) {
             kv.key = kv.key.slice(self.prefix.len()..);
         }
     }
 
     /// The `(key, range_end)` of the entire namespace.
-    pub fn full_range(&self) -> (Bytes, Bytes) {
+    pub(crate) fn full_range(&self) -> (Bytes, Bytes) {
         (self.prefix.clone(), self.end.clone())
     }
 
@@ -67,7 +66,7 @@ impl Namespace {
     ///
     /// # Errors
     /// The request is malformed, puts the quota settings key, or has an empty key, which the prefix would make valid.
-    pub fn prefix_request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
+    pub(crate) fn prefix_request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
         let Some(mut operation) = decode_operation(method, message)? else {
             return Ok(message.clone());
         };
@@ -115,7 +114,7 @@ impl Namespace {
     ///
     /// # Errors
     /// The response is malformed.
-    pub fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
+    pub(crate) fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
         let encoded = match method {
             Method::Range => {
                 let mut response = RangeResponse::decode(message)?;
@@ -178,7 +177,7 @@ impl Namespace {
 }
 
 /// Decodes a KV request as a transaction operation. Returns `None` for other methods.
-pub fn decode_operation(method: Method, message: &Bytes) -> Result<Option<request_op::Request>, DecodeError> {
+pub(crate) fn decode_operation(method: Method, message: &Bytes) -> Result<Option<request_op::Request>, DecodeError> {
     use request_op::Request;
     Ok(Some(match method {
         Method::Range | Method::RangeStream => Request::RequestRange(RangeRequest::decode(message.clone())?),
@@ -191,7 +190,7 @@ pub fn decode_operation(method: Method, message: &Bytes) -> Result<Option<reques
 
 /// Why a request cannot be moved into the namespace.
 #[derive(Debug, thiserror::Error)]
-pub enum NamespaceError {
+pub(crate) enum NamespaceError {
     #[error("{}", Error::EmptyKey.message())]
     EmptyKey,
     #[error(

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::{LeaseGrantRequest, Member, PutRequest, RangeRequest};
 use api::{Error, Status};
-use client::Client;
-use client::lease::LeaseKeeper;
+use client::{Client, LeaseKeeper};
 use serde::{Deserialize, Serialize};
 use telemetry::log::{self, error_field, field};
 
@@ -36,7 +35,7 @@ struct Metadata {
 
 /// This proxy's advertised address, and where it registers.
 #[derive(Clone)]
-pub struct Registry {
+pub(crate) struct Registry {
     /// If empty, MemberList returns the cluster's own members.
     pub address: String,
     /// If empty, the proxy does not register, and MemberList returns only this proxy.
@@ -46,7 +45,7 @@ pub struct Registry {
 
 impl Registry {
     /// Keeps this proxy registered for the rest of the process.
-    pub async fn run(self, upstream: Upstream) {
+    pub(crate) async fn run(self, upstream: Upstream) {
         if self.prefix.is_empty() || self.address.is_empty() {
             return;
         }
@@ -84,7 +83,7 @@ impl Registry {
     }
 
     /// The proxies that MemberList returns instead of the cluster's members. With `None`, the call is forwarded.
-    pub async fn members(&self, client: &Client) -> Result<Option<Vec<Member>>, Status> {
+    pub(crate) async fn members(&self, client: &Client) -> Result<Option<Vec<Member>>, Status> {
         if self.address.is_empty() {
             return Ok(None);
         }

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use api::Code;
-use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{MemberListResponse, RangeRequest, RangeResponse};
+use api::{Code, METHODS, Method};
 use bytes::Bytes;
-use gateway::grpc::{count, route};
+use gateway::{count_call, grpc_route};
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route, Status};
 use prost::{DecodeError, Message};
 use telemetry::log::{self, field};
@@ -24,7 +23,7 @@ use super::upstream::{Upstream, malformed, path, to_grpc_status};
 use super::watch::Watches;
 
 /// The optional features that the flags enable.
-pub struct Options {
+pub(crate) struct Options {
     pub registry: Registry,
     pub leasing: Option<Arc<Leasing>>,
     /// `--experimental-serializable-ordering`: no read returns an older revision than an earlier read did.
@@ -35,7 +34,7 @@ pub struct Options {
 
 /// All services of a proxy.
 #[derive(Clone)]
-pub struct Services(Arc<Inner>);
+pub(crate) struct Services(Arc<Inner>);
 
 struct Inner {
     upstream: Upstream,
@@ -48,7 +47,7 @@ struct Inner {
 }
 
 impl Services {
-    pub fn new(upstream: Upstream, options: Options, metrics: Arc<Metrics>) -> Arc<Services> {
+    pub(crate) fn new(upstream: Upstream, options: Options, metrics: Arc<Metrics>) -> Arc<Services> {
         Arc::new(Services(Arc::new(Inner {
             watches: Watches::new(upstream.clone(), metrics.clone()),
             upstream,
@@ -62,7 +61,7 @@ impl Services {
 
 impl http2::Service for Services {
     fn route(&self, service: &str, method: &str) -> Route {
-        route(service, method)
+        grpc_route(service, method)
     }
 
     fn unary(&self, index: MethodId, cx: Context, message: Bytes) -> Reply {
@@ -85,7 +84,7 @@ impl http2::Service for Services {
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {
-        count(&self.0.metrics, method as usize, event);
+        count_call(&self.0.metrics, method as usize, event);
         if let CallEvent::Handled { code, took } = event
             && self.0.options.logged
         {
@@ -104,7 +103,7 @@ impl Inner {
             Method::Range => self.range(index, cx, message).await?,
             Method::Put | Method::DeleteRange | Method::Txn => {
                 if METHODS[index].method == Method::Txn {
-                    api::nested::check_depth(&message).map_err(to_grpc_status)?;
+                    api::check_depth(&message).map_err(to_grpc_status)?;
                 }
                 let touched = Touched::from_request(METHODS[index].method, &message).map_err(malformed)?;
                 let response = match (&self.options.leasing, touched.request) {

@@ -1,11 +1,9 @@
 //! Forwards the streaming calls other than Watch.
 
-use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::LeaseKeepAliveRequest;
+use api::{METHODS, Method};
 use bytes::Bytes;
-use client::Client;
-use client::lease::LeaseKeeper;
-use client::observation::Observation;
+use client::{Client, LeaseKeeper, Observation};
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Status};
 use prost::Message;
 
@@ -14,7 +12,7 @@ use super::upstream::{Upstream, malformed, namespace_status, path, to_grpc_statu
 /// A keep-alive stream reads no further request while this many renewals are in flight.
 const MAX_RENEWALS: usize = 4096;
 
-pub async fn serve(
+pub(crate) async fn serve(
     upstream: &Upstream,
     index: usize,
     cx: Context,

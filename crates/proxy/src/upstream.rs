@@ -3,11 +3,10 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::MemberListRequest;
+use api::{METHODS, Method};
 use bytes::Bytes;
-use client::connection::Failover;
-use client::{Client, RetryPolicy};
+use client::{Client, Failover, RetryPolicy};
 use http2::{Code, Context, Status};
 use prost::DecodeError;
 use telemetry::log::{self, error_field, field};
@@ -19,32 +18,32 @@ use super::namespace::{Namespace, NamespaceError};
 static PATHS: LazyLock<Vec<String>> =
     LazyLock::new(|| METHODS.iter().map(|entry| format!("/{}/{}", entry.service, entry.name)).collect());
 
-pub fn path(index: usize) -> &'static str {
+pub(crate) fn path(index: usize) -> &'static str {
     &PATHS[index]
 }
 
 /// The cluster to which the proxy forwards.
 #[derive(Clone)]
-pub struct Upstream {
+pub(crate) struct Upstream {
     pub client: Client,
     pub namespace: Option<Namespace>,
 }
 
 impl Upstream {
-    pub fn new(client: Client, namespace: Option<Namespace>) -> Upstream {
+    pub(crate) fn new(client: Client, namespace: Option<Namespace>) -> Upstream {
         client.spread();
         client.log_failovers(log_failover);
         Upstream { client, namespace }
     }
 
     /// The client for one caller's requests.
-    pub fn client_for(&self, cx: &Context) -> Client {
+    pub(crate) fn client_for(&self, cx: &Context) -> Client {
         let timeout = cx.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         self.client.with_timeout(timeout).forwarding(cx.metadata.clone())
     }
 
     /// Refreshes the endpoints from the member list every `interval`.
-    pub async fn auto_sync<E: std::fmt::Display>(
+    pub(crate) async fn auto_sync<E: std::fmt::Display>(
         self,
         interval: Duration,
         connect: impl Fn(&[String]) -> Result<Client, E>,
@@ -80,7 +79,7 @@ impl Upstream {
     }
 
     /// Forwards a unary call, adding and stripping the namespace prefix.
-    pub async fn forward(&self, index: usize, cx: &Context, message: &Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn forward(&self, index: usize, cx: &Context, message: &Bytes) -> Result<Bytes, Status> {
         let method = METHODS[index].method;
         let Some(namespace) = &self.namespace else {
             return self.unary(index, cx, message.clone()).await;
@@ -122,15 +121,15 @@ fn log_failover(failover: Failover<'_>) {
     }
 }
 
-pub fn to_grpc_status(status: api::Status) -> Status {
+pub(crate) fn to_grpc_status(status: api::Status) -> Status {
     Status::new(http2::Code(status.code as u8), status.message)
 }
 
-pub fn malformed(error: DecodeError) -> Status {
+pub(crate) fn malformed(error: DecodeError) -> Status {
     Status::new(Code::INTERNAL, format!("grpc: error unmarshalling request: {error}"))
 }
 
-pub fn namespace_status(error: NamespaceError) -> Status {
+pub(crate) fn namespace_status(error: NamespaceError) -> Status {
     match error {
         NamespaceError::EmptyKey => to_grpc_status(api::Error::EmptyKey.into()),
         NamespaceError::Quotas => to_grpc_status(api::Status::new(api::Code::FailedPrecondition, error.to_string())),

@@ -32,7 +32,7 @@ const IDENTITY_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
 type Identity = [Option<Bytes>; 3];
 
 /// All watches of the proxy.
-pub struct Watches {
+pub(crate) struct Watches {
     upstream: Upstream,
     metrics: Arc<Metrics>,
     groups: Mutex<HashMap<Identity, mpsc::WeakUnboundedSender<Command>>>,
@@ -62,7 +62,7 @@ impl Drop for Membership {
 }
 
 impl Watches {
-    pub fn new(upstream: Upstream, metrics: Arc<Metrics>) -> Arc<Watches> {
+    pub(crate) fn new(upstream: Upstream, metrics: Arc<Metrics>) -> Arc<Watches> {
         Arc::new(Watches {
             upstream,
             metrics,
@@ -71,7 +71,7 @@ impl Watches {
     }
 
     /// Serves a client's watch stream until it ends.
-    pub async fn serve(
+    pub(crate) async fn serve(
         self: Arc<Watches>,
         cx: Context,
         requests: MessageReceiver,

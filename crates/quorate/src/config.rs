@@ -85,7 +85,7 @@ impl Config {
         Ok(self.flag("data-dir", data.display()))
     }
 
-    pub(crate) fn prepare(&self) -> Result<::config::startup::Prepared, Error> {
+    pub(crate) fn prepare(&self) -> Result<::config::Prepared, Error> {
         if self.get("config-file").is_some() && self.flags.len() > 1 {
             let reason = "config-file overrides all other flags, including free_ports() and temp_dir(): use it alone";
             return Err(Error::Config(reason.to_owned()));
@@ -106,6 +106,6 @@ impl Config {
             flags.push(("initial-cluster".to_owned(), entries.join(",")));
         }
         let config = ::config::from_flags(&flags).map_err(Error::Config)?;
-        ::config::startup::try_prepare(config).map_err(|error| Error::Config(error.message()))
+        ::config::prepare(config).map_err(|error| Error::Config(error.message()))
     }
 }

@@ -5,11 +5,10 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use config::startup::Prepared;
-use host::threads::{AbortOnPanic, ThreadGroup};
+use config::Prepared;
+use host::{AbortOnPanic, ThreadGroup};
 use parking_lot::Mutex;
-use service::run::supervised::run_supervised;
-use service::run::{RunError, Stage};
+use service::{RunError, Stage, run_member};
 use tokio::sync::{oneshot, watch};
 
 use crate::{Config, Error};
@@ -66,7 +65,7 @@ impl Server {
         let run = move || {
             let _abort = AbortOnPanic;
             let threads = ThreadGroup::enter();
-            run_supervised(&prepared, async { drop(stopped.await) }, &heals, |stage| match stage {
+            run_member(&prepared, async { drop(stopped.await) }, &heals, |stage| match stage {
                 Stage::Listening => drop(listening.send(())),
                 Stage::Ready => drop(phases.send_replace(Phase::Ready)),
                 Stage::Stopped(result) => {

@@ -13,7 +13,7 @@ use crate::message::kind_of;
 use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NONE, ReadState, Ready, SoftState};
 
 /// `Term:1 Vote:2 Commit:3`.
-pub fn hard_state(state: &HardState) -> String {
+pub(crate) fn hard_state(state: &HardState) -> String {
     let mut text = format!("Term:{}", state.term());
     if state.vote() != 0 {
         push_fmt(&mut text, format_args!(" Vote:{}", state.vote()));
@@ -23,12 +23,12 @@ pub fn hard_state(state: &HardState) -> String {
 }
 
 /// `Lead:1 State:StateLeader`.
-pub fn soft_state(state: &SoftState) -> String {
+pub(crate) fn soft_state(state: &SoftState) -> String {
     format!("Lead:{} State:{}", state.lead, state.role)
 }
 
 /// `Voters:[1 2 3] VotersOutgoing:[] Learners:[] LearnersNext:[] AutoLeave:false`.
-pub fn conf_state(state: &ConfState) -> String {
+pub(crate) fn conf_state(state: &ConfState) -> String {
     format!(
         "Voters:{} VotersOutgoing:{} Learners:{} LearnersNext:{} AutoLeave:{}",
         List(&state.voters),
@@ -40,7 +40,7 @@ pub fn conf_state(state: &ConfState) -> String {
 }
 
 /// `Index:4 Term:1 ConfState:...`.
-pub fn snapshot(snapshot: &Snapshot) -> String {
+pub(crate) fn snapshot(snapshot: &Snapshot) -> String {
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let members = metadata.conf_state.clone().unwrap_or_default();
     format!(
@@ -145,7 +145,7 @@ fn push_message(text: &mut String, indent: &str, message: &Message) {
 }
 
 /// A node ID in hexadecimal, or the name of a special target.
-pub fn target(id: u64) -> String {
+pub(crate) fn target(id: u64) -> String {
     match id {
         NONE => "None".to_owned(),
         LOCAL_APPEND_THREAD => "AppendThread".to_owned(),
@@ -155,7 +155,7 @@ pub fn target(id: u64) -> String {
 }
 
 /// `1/12 EntryNormal "x"`, `1/4 EntryConfChange v2`.
-pub fn entry(entry: &Entry) -> String {
+pub(crate) fn entry(entry: &Entry) -> String {
     let number = entry.r#type.unwrap_or_default();
     let (kind, content) = match EntryType::try_from(number) {
         Ok(kind @ EntryType::EntryNormal) => (kind.as_str_name().to_owned(), Quoted(entry.data()).to_string()),
@@ -239,7 +239,7 @@ impl Display for Quoted<'_> {
 }
 
 /// A configuration change, with absent fields shown as their defaults.
-pub fn conf_change(change: &ConfChangeV2) -> String {
+pub(crate) fn conf_change(change: &ConfChangeV2) -> String {
     let transition = name_of(change.transition.unwrap_or_default(), ConfChangeTransition::as_str_name);
     let mut text = format!("transition:{transition}");
     for single in &change.changes {

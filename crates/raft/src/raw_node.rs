@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::conf_change::ChangeError;
+use crate::config::ConfigError;
 use crate::log::size::encoded_size;
 use crate::log::{EntryId, Storage};
 use crate::logger::fatal;
@@ -17,7 +18,7 @@ use crate::progress::Progress;
 use crate::quorum::VoteResult;
 use crate::raft::Raft;
 use crate::status::{BasicStatus, Status};
-use crate::{Config, ConfigError, Ready, Role, SoftState, StepError};
+use crate::{Config, Ready, Role, SoftState, StepError};
 
 /// One node of a cluster.
 pub struct RawNode<S> {

@@ -7,7 +7,7 @@ use api::MemberId;
 use api::pb::quorate::{Election, Link};
 use parking_lot::Mutex;
 
-use crate::{RETENTION, age_ms};
+use crate::recorder::{RETENTION, age_ms};
 
 const ELECTIONS: usize = 128;
 /// The round trip is the minimum of this many probes: a busy CPU delays some of them, a slow network all.
@@ -28,7 +28,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn elected(&self, now: Duration, election: &member::replicate::Election) {
+    pub fn elected(&self, now: Duration, election: &member::Election) {
         let mut elections = self.elections.lock();
         let entry = Election {
             age_ms: 0,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::pb::quorate::Event;
 use parking_lot::Mutex;
 
-use crate::{RETENTION, age_ms};
+use crate::recorder::{RETENTION, age_ms};
 
 const MAX_EVENTS: usize = 256;
 const MAX_REASON_BYTES: usize = 1024;

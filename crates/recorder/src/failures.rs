@@ -7,7 +7,8 @@ use api::Error;
 use api::pb::quorate::Failure;
 use parking_lot::Mutex;
 
-use crate::{age_ms, key_name};
+use crate::key_name;
+use crate::recorder::age_ms;
 
 const MAX_KINDS: usize = 32;
 const MAX_ERROR_BYTES: usize = 256;
@@ -63,7 +64,7 @@ impl Failures {
         });
     }
 
-    pub fn report(&self, now: Duration) -> Vec<Failure> {
+    pub(crate) fn report(&self, now: Duration) -> Vec<Failure> {
         let aged = |streak: &Streak| Failure {
             age_ms: age_ms(now, streak.last),
             first_age_ms: age_ms(now, streak.first),

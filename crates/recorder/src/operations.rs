@@ -1,6 +1,6 @@
 //! Finds the keys of a request in its encoded form, without a copy or an allocation.
 
-use api::methods::Method;
+use api::Method;
 use api::wire::take_field;
 
 use crate::Counts;

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::{Stage, Stages};
+use crate::Stage;
+use crate::stages::Stages;
 
 /// More batches in a stage are timed together with the newest one.
 const MAX_BATCHES: usize = 4096;

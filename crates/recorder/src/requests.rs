@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::quorate::Request;
 use parking_lot::Mutex;
 
-use crate::{RETENTION, age_ms};
+use crate::recorder::{RETENTION, age_ms};
 
 const SLOWEST: usize = 128;
 const LARGE_READS: usize = 64;

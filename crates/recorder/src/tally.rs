@@ -74,7 +74,7 @@ pub(crate) struct Tally<const CAPACITY: usize> {
 }
 
 impl<const CAPACITY: usize> Tally<CAPACITY> {
-    pub fn add(&mut self, name: &[u8], counts: &Counts) {
+    pub(crate) fn add(&mut self, name: &[u8], counts: &Counts) {
         if let Some(row) = self.rows.get_mut(name) {
             return row.add(counts);
         }
@@ -87,19 +87,19 @@ impl<const CAPACITY: usize> Tally<CAPACITY> {
         self.rows.insert(name.into(), *counts);
     }
 
-    pub fn merge(&mut self, more: &Tally<CAPACITY>) {
+    pub(crate) fn merge(&mut self, more: &Tally<CAPACITY>) {
         self.other.add(&more.other);
         more.rows.iter().for_each(|(name, counts)| self.add(name, counts));
     }
 
-    pub fn total(&self) -> Counts {
+    pub(crate) fn total(&self) -> Counts {
         let mut total = self.other;
         self.rows.values().for_each(|counts| total.add(counts));
         total
     }
 
     /// The heaviest rows first, and the sum of all others.
-    pub fn into_rows(mut self, limit: usize) -> (Rows, Counts) {
+    pub(crate) fn into_rows(mut self, limit: usize) -> (Rows, Counts) {
         let mut rows = Vec::from_iter(self.rows);
         rows.sort_unstable_by_key(|(_, counts)| std::cmp::Reverse(counts.weight()));
         rows.drain(limit.min(rows.len())..).for_each(|(_, counts)| self.other.add(&counts));

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use api::pb::quorate::{Interval, PrefixCount};
 
-use crate::stages::Baseline;
-use crate::{RETENTION, Stages, Traffic, age_ms, key_name};
+use crate::key_name;
+use crate::recorder::{RETENTION, age_ms};
+use crate::stages::{Baseline, Stages};
+use crate::traffic::Traffic;
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 /// Kept per interval.
@@ -57,19 +59,19 @@ impl Start {
 }
 
 impl Timeline {
-    pub fn new(time: Duration) -> Timeline {
+    pub(crate) fn new(time: Duration) -> Timeline {
         Timeline {
             closed: VecDeque::new(),
             open: Start { time, ..Start::default() },
         }
     }
 
-    pub fn close(&mut self, now: Duration, gauges: Gauges, stages: &Stages, traffic: &Traffic) {
+    pub(crate) fn close(&mut self, now: Duration, gauges: Gauges, stages: &Stages, traffic: &Traffic) {
         while self.closed.pop_front_if(|(end, _)| *end + RETENTION < now).is_some() {}
         self.closed.push_back((now, self.open.advance(now, gauges, stages, traffic, true)));
     }
 
-    pub fn report(&self, now: Duration, gauges: Gauges, stages: &Stages, traffic: &Traffic) -> Vec<Interval> {
+    pub(crate) fn report(&self, now: Duration, gauges: Gauges, stages: &Stages, traffic: &Traffic) -> Vec<Interval> {
         let closed = self.closed.iter().map(|(end, interval)| Interval {
             age_ms: age_ms(now, *end),
             ..interval.clone()

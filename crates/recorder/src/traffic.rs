@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use api::pb::quorate::TrafficResponse;
-use mvcc::usage::{prefixes, row_under};
+use mvcc::{row_under, usage_prefixes};
 use parking_lot::{Mutex, RwLock};
 
+use crate::Counts;
+use crate::key_name;
+use crate::recorder::truncated;
 use crate::tally::Tally;
-use crate::{Counts, key_name, truncated};
 
 /// So that connection threads seldom share a lock.
 const SHARDS: usize = 16;
@@ -84,7 +86,7 @@ impl Traffic {
     pub fn count(&self, key: &[u8], client: &Client, counts: &Counts) {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS);
-        self.shards[SHARD.with(|shard| *shard)].0.lock().add(prefixes(key).0, counts);
+        self.shards[SHARD.with(|shard| *shard)].0.lock().add(usage_prefixes(key).0, counts);
         self.count_for_samples(key, client, counts);
     }
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use config::startup::Prepared;
-use lifecycle::bootstrap::OpenError;
+use config::Prepared;
+use lifecycle::OpenError;
 use quorate::Server;
 use telemetry::log::{self, error_field, field};
 use tokio::signal::unix::{SignalKind, signal};
 
-pub use service::run::RunError;
+pub(crate) use service::RunError;
 
 /// While a starting member heals, systemd is asked this often to wait for [`EXTENSION`] more.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ const EXTENSION: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// When it cannot start.
-pub fn run(prepared: &Prepared) -> Result<(), RunError> {
+pub(crate) fn run(prepared: &Prepared) -> Result<(), RunError> {
     if cfg!(debug_assertions) {
         let advice = field("advice", "install a package, or build with cargo build --release -p etcd");
         log::warn("this is a development build: do not use it for production or benchmarks", &[advice]);

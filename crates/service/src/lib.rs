@@ -3,17 +3,22 @@
 //! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `background`; `threads`; `report`, `backup`;
 //! `node`; `tracing`, `peer_client`; `auth`; `queues`.
 
-pub mod auth;
+mod auth;
 mod background;
 mod backup;
-pub mod grpc;
-pub mod node;
-pub mod peer_client;
-pub mod peers;
+mod grpc;
+mod node;
+mod peer_client;
+mod peers;
 mod queues;
 mod report;
-pub mod run;
-pub mod threads;
+mod run;
+mod threads;
 mod tracing;
 
-pub use background::files::warn_of_open_files;
+pub use auth::jwt::Jwt;
+pub use peer_client::calls::members_from_json;
+pub use peer_client::healing::{JoinRequest, Offer};
+pub use peer_client::status::{decode_status, encode_status};
+pub use peers::endpoints::members_json;
+pub use run::{RunError, Stage, announce_refusal, run_member};

@@ -6,14 +6,14 @@
 
 mod codec;
 mod error;
-pub mod names;
-pub mod open;
+mod names;
+mod open;
 mod overwritten;
 mod purge;
 mod received;
 mod records;
 mod replay;
-pub mod salvage;
+mod salvage;
 mod segment;
 pub mod snap;
 mod tail;
@@ -22,18 +22,19 @@ mod writer;
 
 pub use codec::kind;
 pub use error::{SnapError, WalError};
-pub use names::{SegmentName, exists, segments};
-pub use open::{Opened, Repair, Scanned};
+pub use names::{SegmentName, exists, is_leftover, segments};
+pub use open::{Content, Opened, Repair, Scanned};
 pub use purge::purge;
 pub use received::ReceivedDatabase;
 pub use records::{Record, Records};
-pub use replay::{End, ReadOutcome, read, valid_snapshots};
+pub use replay::{ReadOutcome, read, valid_snapshots};
+pub use salvage::{Found, salvage};
 pub use segment::{PrepareJob, Prepared};
 pub use tail::Tail;
 pub use writer::{Wal, WalBatch};
 
 /// The size at which the WAL starts a new segment. As in etcd, it is 64 MB, not 64 MiB.
-pub const SEGMENT_BYTES: u64 = 64 * 1000 * 1000;
+pub(crate) const SEGMENT_BYTES: u64 = 64 * 1000 * 1000;
 
 /// Settings that only tests change.
 #[derive(Clone, Copy, Debug)]

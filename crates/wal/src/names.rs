@@ -17,7 +17,7 @@ pub struct SegmentName {
 
 impl SegmentName {
     /// Parses `{sequence:016x}-{index:016x}.wal`.
-    pub fn parse(name: &str) -> Option<SegmentName> {
+    pub(crate) fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
         Some(SegmentName {
             sequence: parse_hex16(sequence)?,

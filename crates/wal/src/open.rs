@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
-use world::recovery::{RecoveryPath, mark};
-use world::{DiskFile, DynDisk, OpenMode};
+use world::{DiskFile, DynDisk, OpenMode, RecoveryPath, mark};
 
 use crate::codec::Encoder;
 use crate::error::IoContext;
@@ -51,15 +50,7 @@ impl Wal {
     ///
     /// # Errors
     /// `AlreadyExists`, `NameTaken`, or an I/O error.
-    pub fn create(disk: &DynDisk, dir: &Path, metadata: &[u8]) -> Result<Wal, WalError> {
-        Wal::create_with(disk, dir, metadata, Options::default())
-    }
-
-    /// As [`Wal::create`], with settings for tests.
-    ///
-    /// # Errors
-    /// As [`Wal::create`].
-    pub fn create_with(disk: &DynDisk, dir: &Path, metadata: &[u8], options: Options) -> Result<Wal, WalError> {
+    pub fn create(disk: &DynDisk, dir: &Path, metadata: &[u8], options: Options) -> Result<Wal, WalError> {
         if exists(disk, dir)? {
             return Err(WalError::AlreadyExists { dir: dir.to_owned() });
         }
@@ -99,20 +90,7 @@ impl Wal {
     ///
     /// # Errors
     /// `Locked` if another process has the WAL open, corruption other than a torn write, or an I/O error.
-    pub fn open(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<Opened, WalError> {
-        Wal::open_with(disk, dir, start, Options::default())
-    }
-
-    /// As [`Wal::open`], with settings for tests.
-    ///
-    /// # Errors
-    /// As [`Wal::open`].
-    pub fn open_with(
-        disk: &DynDisk,
-        dir: &Path,
-        start: &walpb::Snapshot,
-        options: Options,
-    ) -> Result<Opened, WalError> {
+    pub fn open(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot, options: Options) -> Result<Opened, WalError> {
         Scanned::read(disk, dir, start, false)?.open(options)
     }
 }

@@ -17,17 +17,17 @@ pub(crate) struct Overwritten {
 
 impl Overwritten {
     /// Call this with the last entry of each append.
-    pub fn track(&mut self, entry: &Entry) {
+    pub(crate) fn track(&mut self, entry: &Entry) {
         self.highest = self.highest.max(entry.index());
         self.last = (entry.index() < self.highest).then(|| entry.clone());
     }
 
     /// The last entry, if it has this index and there are overwritten records above it.
-    pub fn last_entry_at(&self, index: u64) -> Option<Entry> {
+    pub(crate) fn last_entry_at(&self, index: u64) -> Option<Entry> {
         self.last.clone().filter(|last| last.index() == index)
     }
 
-    pub fn has_records_above(&self, index: u64) -> bool {
+    pub(crate) fn has_records_above(&self, index: u64) -> bool {
         self.highest > index
     }
 }

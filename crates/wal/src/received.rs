@@ -3,8 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use world::recovery::{RecoveryPath, mark};
-use world::{DiskFile, DynDisk, OpenMode};
+use world::{DiskFile, DynDisk, OpenMode, RecoveryPath, mark};
 
 use crate::error::{IoContext, SnapError};
 use crate::snap::{MODE, database_path};

@@ -6,8 +6,7 @@ use api::pb::raftpb::{Entry, EntryType, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
 use prost::Message;
-use world::DynDisk;
-use world::recovery::{RecoveryPath, mark};
+use world::{DynDisk, RecoveryPath, mark};
 
 use crate::WalError;
 use crate::codec::kind;

@@ -9,8 +9,7 @@ use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
 use prost::Message;
-use world::disk::is_io_error;
-use world::{DynDisk, OpenMode};
+use world::{DynDisk, OpenMode, is_io_error};
 
 use crate::WalError;
 use crate::codec::{FRAME_BYTES, Frame, kind, record_len};

@@ -5,8 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use world::recovery::{RecoveryPath, mark};
-use world::{DiskFile, DynDisk, OpenMode};
+use world::{DiskFile, DynDisk, OpenMode, RecoveryPath, mark};
 
 use crate::WalError;
 use crate::error::IoContext;

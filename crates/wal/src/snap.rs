@@ -10,8 +10,7 @@ use api::pb::raftpb::{self, SnapshotMetadata};
 use api::pb::{snappb, walpb};
 use bytes::Bytes;
 use prost::Message;
-use world::recovery::{RecoveryPath, mark};
-use world::{DynDisk, OpenMode};
+use world::{DynDisk, OpenMode, RecoveryPath, mark};
 
 use crate::SnapError;
 use crate::error::IoContext;
@@ -71,18 +70,11 @@ pub enum Saved {
 }
 
 /// Writes a snapshot file, and syncs it and its directory. An empty snapshot (index 0) is not written.
+/// Calls `on_progress` after each stage.
 ///
 /// # Errors
 /// On an I/O error. The file is then removed.
-pub fn save(disk: &DynDisk, dir: &Path, snapshot: &raftpb::Snapshot) -> Result<(), SnapError> {
-    save_with_progress(disk, dir, snapshot, &mut |_| {})
-}
-
-/// Like [`save`], and calls `on_progress` after each stage.
-///
-/// # Errors
-/// As [`save`].
-pub fn save_with_progress(
+pub fn save(
     disk: &DynDisk,
     dir: &Path,
     snapshot: &raftpb::Snapshot,

@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
-use world::recovery::{RecoveryPath, mark};
-use world::{DiskFile, DynDisk, fail};
+use world::{DiskFile, DynDisk, RecoveryPath, fail, mark};
 
 use crate::codec::Encoder;
 use crate::error::IoContext;
@@ -265,11 +264,6 @@ impl Wal {
             self.disk.remove_file(&prepared.path).at("remove", &prepared.path)?;
         }
         Ok(())
-    }
-
-    /// The metadata that begins every segment.
-    pub fn metadata(&self) -> &Bytes {
-        &self.metadata
     }
 
     /// The index of the last entry or snapshot saved.

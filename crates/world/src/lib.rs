@@ -5,15 +5,20 @@
 //! and corrupt data. Neither interprets file contents.
 
 pub mod cold;
-pub mod disk;
+mod disk;
 pub mod fail;
 pub mod interleave;
-pub mod os;
-pub mod recovery;
+mod os;
+mod recovery;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 
-pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode};
+pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode, is_io_error};
+pub use os::kill_timer::KillTimer;
+pub use os::page_cache::load_into_cache;
+pub use os::read_errors::survive_read_errors;
+pub use os::{OsClock, OsDisk, SplitMix, anonymous_rss_bytes, local_offset_seconds, lock_holder, trim_heap};
+pub use recovery::{RecoveryPath, mark, take_recovery_counts, uncounted};
 
 use std::sync::Arc;
 

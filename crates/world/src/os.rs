@@ -2,9 +2,9 @@
 #![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
 mod delalloc;
-pub mod kill_timer;
-pub mod page_cache;
-pub mod read_errors;
+pub(crate) mod kill_timer;
+pub(crate) mod page_cache;
+pub(crate) mod read_errors;
 mod residency;
 
 use std::fs::{File, OpenOptions};
@@ -478,7 +478,7 @@ pub fn anonymous_rss_bytes() -> usize {
 }
 
 /// Describes the process that holds an `flock` on the file (bbolt's lock), according to `/proc/locks`.
-pub fn holder(path: &Path) -> Option<String> {
+pub fn lock_holder(path: &Path) -> Option<String> {
     let inode = std::fs::metadata(path).ok()?.ino().to_string();
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     // `1: FLOCK  ADVISORY  WRITE 4711 08:01:131074 0 EOF`

@@ -52,10 +52,10 @@ recovery_paths! {
 /// Marks the start of a recovery path.
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]
-pub fn mark(_path: RecoveryPath) {}
+pub(crate) fn mark(_path: RecoveryPath) {}
 
 #[cfg(any(test, feature = "sim"))]
-pub use counted::{mark, take_counts, uncounted};
+pub use counted::{mark, take_recovery_counts, uncounted};
 
 #[cfg(any(test, feature = "sim"))]
 mod counted {
@@ -74,7 +74,7 @@ mod counted {
     }
 
     /// Returns and resets this thread's count of each recovery path.
-    pub fn take_counts() -> BTreeMap<RecoveryPath, u64> {
+    pub fn take_recovery_counts() -> BTreeMap<RecoveryPath, u64> {
         TAKEN.take()
     }
 
@@ -87,11 +87,11 @@ mod counted {
     }
 
     #[test]
-    fn take_counts_returns_and_resets_counts() {
+    fn take_recovery_counts_returns_and_resets_counts() {
         mark(RecoveryPath::LogTorn);
         mark(RecoveryPath::LogTorn);
         uncounted(|| mark(RecoveryPath::SegmentFull));
-        assert_eq!(take_counts(), BTreeMap::from([(RecoveryPath::LogTorn, 2)]));
-        assert!(take_counts().is_empty());
+        assert_eq!(take_recovery_counts(), BTreeMap::from([(RecoveryPath::LogTorn, 2)]));
+        assert!(take_recovery_counts().is_empty());
     }
 }

@@ -32,7 +32,7 @@ use dirs::{Dir, Node};
 use file::{FileNode, SimFile};
 
 /// The unit in which a write is torn.
-pub const SECTOR: u64 = 512;
+pub(crate) const SECTOR: u64 = 512;
 
 /// A fault to inject at a chosen call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,7 +32,7 @@ struct ParsedNames<'c> {
 
 impl Constraints {
     /// Also returns whether all constraints are of supported name types.
-    pub fn read(constraints: &NameConstraints<'_>) -> Result<(Constraints, bool), Refusal> {
+    pub(crate) fn read(constraints: &NameConstraints<'_>) -> Result<(Constraints, bool), Refusal> {
         if constraints.permitted_subtrees.is_none() && constraints.excluded_subtrees.is_none() {
             return Err(Refusal::other("empty name constraints extension"));
         }

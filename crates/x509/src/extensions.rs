@@ -64,7 +64,7 @@ const MUST_PARSE: [Oid<'static>; 11] = [
 ];
 
 impl Extensions {
-    pub fn read(extensions: &[X509Extension<'_>]) -> Result<Extensions, Refusal> {
+    pub(crate) fn read(extensions: &[X509Extension<'_>]) -> Result<Extensions, Refusal> {
         let mut read = Extensions::default();
         for (index, extension) in extensions.iter().enumerate() {
             if extensions[..index].iter().any(|other| other.oid == extension.oid) {

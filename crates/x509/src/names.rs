@@ -47,7 +47,7 @@ impl Names {
         Ok(read)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         *self == Names::default()
     }
 

@@ -72,7 +72,7 @@ impl Key {
     ///
     /// # Errors
     /// The key is invalid, so that Go would reject the certificate.
-    pub fn read(info: &SubjectPublicKeyInfo<'_>) -> Result<Key, Refusal> {
+    pub(crate) fn read(info: &SubjectPublicKeyInfo<'_>) -> Result<Key, Refusal> {
         let (oid, bits) = (&info.algorithm.algorithm, &info.subject_public_key.data);
         let parameters = info.algorithm.parameters();
         let kind = if *oid == OID_PKCS1_RSAENCRYPTION {
@@ -124,7 +124,7 @@ impl Key {
     ///
     /// # Errors
     /// The signature is invalid, or its algorithm is insecure or unsupported.
-    pub fn verify(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn verify(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> Result<(), Refusal> {
         match scheme {
             Scheme::Insecure(name) => {
                 return Err(Refusal::other(format!("cannot verify signature: insecure algorithm {name}")));
@@ -184,7 +184,7 @@ fn ecdsa(curve: Curve, hash: Hash) -> Option<Algorithm> {
 }
 
 impl Scheme {
-    pub fn of(algorithm: &AlgorithmIdentifier<'_>) -> Scheme {
+    pub(crate) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Scheme {
         let known = [
             (OID_PKCS1_SHA256WITHRSA, Scheme::Pkcs1(Hash::Sha256)),
             (OID_PKCS1_SHA384WITHRSA, Scheme::Pkcs1(Hash::Sha384)),

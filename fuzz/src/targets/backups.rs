@@ -3,12 +3,10 @@
 use std::io::{Read, Write};
 
 use api::pb::raftpb::Entry;
-use backup::marks::{self, Mark};
-use backup::object::{Link, Meta, Point, Relation, SegmentFormat, SegmentObject, SnapshotObject};
-use backup::segment::{Segment, short_hash};
-use backup::segment_v1::Draft;
-use backup::target::{ENCRYPTED, Item};
-use backup::{Chain, ChainName, History, HistoryName, LogName, Moment, SegmentV1, SnapshotName};
+use backup::{
+    Chain, ChainName, Draft, ENCRYPTED, History, HistoryName, Item, Link, LogName, Mark, Meta, Moment, Point, Relation,
+    Segment, SegmentFormat, SegmentObject, SegmentV1, SnapshotName, SnapshotObject, short_hash,
+};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -216,17 +214,17 @@ fn use_segment(object: &SegmentObject, segment: &Segment, rng: &mut FuzzRng<'_>)
         assert_eq!((&again.marks, again.entries), (&segment.marks, normalized(&segment.entries)));
     }
     let mut all = marks(0, rng.below(16) as u64);
-    marks::append(&mut all, segment.marks.clone());
-    marks::append(&mut all, marks(10 + rng.below(16) as u64, 6));
+    backup::append_mark(&mut all, segment.marks.clone());
+    backup::append_mark(&mut all, marks(10 + rng.below(16) as u64, 6));
     for mark in &all {
-        for found in marks::find(&all, rng.near_or_boundary(mark.time)) {
+        for found in backup::find_mark(&all, rng.near_or_boundary(mark.time)) {
             let window = found.after.and_then(|after| after.window);
             assert!(!found.is_certain || window.is_some(), "a time after a restart is certain");
         }
     }
 }
 
-pub fn segments() -> Iteration {
+pub(crate) fn segments() -> Iteration {
     // The first is too short for compression.
     let seeds: Vec<Written> = [written(3, 1), written(0, 6), written(8, 12)].into_iter().flatten().collect();
     Box::new(move |rng| {
@@ -304,7 +302,7 @@ fn listings() -> [Vec<Item>; 2] {
     [earlier, current]
 }
 
-pub fn edit_name(name: &mut String, rng: &mut FuzzRng<'_>) {
+pub(crate) fn edit_name(name: &mut String, rng: &mut FuzzRng<'_>) {
     let time = name.split('-').find(|field| field.ends_with('Z'));
     if let Some(time) = time
         && rng.one_in(4)
@@ -359,7 +357,7 @@ fn check_chain(items: &[Item], index: u64) {
     }
 }
 
-pub fn names() -> Iteration {
+pub(crate) fn names() -> Iteration {
     let seeds = listings();
     Box::new(move |rng| {
         let mut items = rng.pick(&seeds).clone();

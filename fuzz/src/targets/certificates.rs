@@ -27,7 +27,7 @@ const DICTIONARY: [&[u8]; 12] = [
 
 /// Verifies chains of mutated certificates, with all recorded certificates as trusted CAs, and parses mutated CA files
 /// and CRLs.
-pub fn chains() -> Iteration {
+pub(crate) fn chains() -> Iteration {
     let text = include_str!("../../../crates/x509/tests/chains/verdicts.json");
     let recorded: Recorded = serde_json::from_str(text).expect("the recorded chains");
     let to_pem = |base64: &String| format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");

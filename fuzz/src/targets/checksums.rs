@@ -5,7 +5,7 @@ use std::path::Path;
 use api::pb::etcdserverpb::{CompactionRequest, RangeRequest};
 use api::pb::mvccpb::KeyValue;
 use bytes::{Buf, Bytes};
-use member::propose::Body;
+use member::Body;
 use prost::Message;
 use world::sim::{Fate, SimDisk};
 
@@ -88,7 +88,7 @@ fn work(member: &mut Node) -> Option<()> {
     member.parts.backend.view().verify().ok().map(drop)
 }
 
-pub fn files() -> Iteration {
+pub(crate) fn files() -> Iteration {
     let intact = SimDisk::new();
     let member = sample::member(&intact);
     let expected = read_all(&member).expect("an intact database");

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bolt::{Bucket, Db, Options, PageError};
-use lifecycle::bootstrap::Config;
+use lifecycle::Config;
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 
@@ -36,7 +36,7 @@ fn walk(bucket: &Bucket<'_>, remaining: &mut u32, depth: u32) -> Result<(), Page
 }
 
 /// Recomputes the FNV-1a checksums of both meta pages, so that their mutated fields are used.
-pub fn fix_meta_checksums(bytes: &mut [u8], page_size: usize) {
+pub(crate) fn fix_meta_checksums(bytes: &mut [u8], page_size: usize) {
     for page in [0, page_size] {
         let Some(meta) = bytes.get_mut(page + 16..page + 80) else { return };
         let checksum = meta[..56].iter().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
@@ -47,7 +47,7 @@ pub fn fix_meta_checksums(bytes: &mut [u8], page_size: usize) {
 }
 
 /// Mutates some pages, mostly in their headers and first elements, which hold the page IDs and offsets.
-pub fn mutate_pages(bytes: &mut [u8], page_size: usize, rng: &mut FuzzRng<'_>) {
+pub(crate) fn mutate_pages(bytes: &mut [u8], page_size: usize, rng: &mut FuzzRng<'_>) {
     let pages = bytes.len() / page_size;
     let times = 1 + rng.below(5);
     rng.repeat(times, |rng| {
@@ -92,7 +92,7 @@ fn write(db: &Db, rng: &mut FuzzRng<'_>) {
     let _ = db.reclaim(20);
 }
 
-pub fn pages() -> Iteration {
+pub(crate) fn pages() -> Iteration {
     const SOURCES: [(&str, usize); 6] = [
         ("basic-1024", 1024),
         ("basic-4096", 4096),
@@ -194,7 +194,7 @@ fn mutate_values(disk: &DynDisk, rng: &mut FuzzRng<'_>) {
     tx.commit().expect("a healthy disk");
 }
 
-pub fn values() -> Iteration {
+pub(crate) fn values() -> Iteration {
     let seeds: Vec<_> = [
         "3.5.33-snaps",
         "3.6.14-clean",

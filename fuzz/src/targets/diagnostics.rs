@@ -24,7 +24,7 @@ fn mutate_json(value: &mut Value, rng: &mut FuzzRng<'_>) {
     }
 }
 
-pub fn bundles() -> Iteration {
+pub(crate) fn bundles() -> Iteration {
     let (compressed, mut file) = (include_bytes!("../../../tests/data/doctor-bundle-1.json.gz"), Vec::new());
     flate2::read::GzDecoder::new(&compressed[..]).read_to_end(&mut file).expect("gzip");
     let evidence = Evidence::from_bundle(&file).expect("a bundle");

@@ -109,7 +109,7 @@ fn round_trip(kind: MessageType, bytes: &[u8]) {
     );
 }
 
-pub fn decode() -> Iteration {
+pub(crate) fn decode() -> Iteration {
     let (kinds, seeds) = (kinds(), recorded());
     Box::new(move |rng| {
         let bytes = rng.mutated(&seeds, &DICTIONARY);
@@ -136,7 +136,7 @@ pub fn decode() -> Iteration {
     })
 }
 
-pub fn encode() -> Iteration {
+pub(crate) fn encode() -> Iteration {
     let kinds = kinds();
     let mut seeds = Vec::new();
     for text in recorded() {

@@ -8,17 +8,13 @@ use std::time::Duration;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
 use bytes::Bytes;
-use lifecycle::bootstrap::repair::Identity;
-use lifecycle::bootstrap::{self, Config, ExistingCluster, derive_ids};
-use lifecycle::join::{Admissions, Admit};
-use lifecycle::machine::{
-    Action, Damage, Entry, Event, Lifecycle, Local, Observation, Offer, Part, Response, Settings, Status, Survey, Task,
-    token_hash,
+use lifecycle::{
+    Action, Admissions, Admit, Config, Damage, Entry, Event, Evidence, ExistingCluster, Identity, Lifecycle, Local,
+    Observation, Offer, Part, Quarantine, Response, Settings, Status, Survey, Task, derive_ids, token_hash,
 };
-use lifecycle::repair::{Evidence, Quarantine};
-use member::cluster::Member;
+use member::Member;
 use prost::Message;
-use service::peer_client::healing::JoinRequest;
+use service::JoinRequest;
 use world::sim::SimDisk;
 
 use super::Iteration;
@@ -108,11 +104,8 @@ fn edit_members(members: &mut Vec<Member>, rng: &mut FuzzRng<'_>) {
 }
 
 fn encode_status(status: &Status) -> Bytes {
-    let members = status
-        .cluster
-        .as_ref()
-        .map(|cluster| service::peers::endpoints::members_json(&cluster.members));
-    service::peer_client::status::encode(status.clone(), members.unwrap_or_default())
+    let members = status.cluster.as_ref().map(|cluster| service::members_json(&cluster.members));
+    service::encode_status(status.clone(), members.unwrap_or_default())
 }
 
 /// The status of a working member.
@@ -160,11 +153,8 @@ fn transmit_status(mut status: Status, rng: &mut FuzzRng<'_>) -> Option<Status> 
     if rng.one_in(3) {
         rng.edit(|rng| protobuf::edit(&mut body, &TOKENS, rng));
     }
-    let decoded = bounded(body.len(), || service::peer_client::status::decode(body.into()))?;
-    assert_eq!(
-        service::peer_client::status::decode(encode_status(&decoded)).as_ref(),
-        Some(&decoded)
-    );
+    let decoded = bounded(body.len(), || service::decode_status(body.into()))?;
+    assert_eq!(service::decode_status(encode_status(&decoded)).as_ref(), Some(&decoded));
     Some(decoded)
 }
 
@@ -192,7 +182,7 @@ fn admit(request: JoinRequest, mut members: Vec<Member>) -> Result<Bytes, String
     let mut admissions = Admissions::default();
     for _ in 0..members.len() + 2 {
         match admissions.next(&applicant, &members, 1, Duration::ZERO)? {
-            Admit::Done => return Ok(service::peers::endpoints::members_json(&members)),
+            Admit::Done => return Ok(service::members_json(&members)),
             Admit::Remove(id) => {
                 let is_former = |member: &Member| {
                     let has_url = member.peer_urls.iter().any(|url| applicant.peer_urls.contains(url));
@@ -350,7 +340,7 @@ impl Driver {
         if rng.one_in(2) {
             rng.edit(|rng| rng.edit_text(&mut body, &TOKENS));
         }
-        bounded(body.len(), || service::peer_client::calls::members_from_json(&body)).map_err(|error| error.to_string())
+        bounded(body.len(), || service::members_from_json(&body)).map_err(|error| error.to_string())
     }
 
     fn start(&self, entry: Entry) {
@@ -361,7 +351,7 @@ impl Driver {
         assert!(!is_forming || self.damage.is_none(), "a member that has had data forms a cluster");
         let mut config = config("a");
         entry.configure(&mut config);
-        let _ = bootstrap::open(&SimDisk::new().dyn_disk(), &config, Duration::ZERO, START_MS);
+        let _ = lifecycle::open(&SimDisk::new().dyn_disk(), &config, Duration::ZERO, START_MS);
     }
 
     fn offer(&self, donor: &str, rng: &mut FuzzRng<'_>) -> Result<Box<Offer>, String> {
@@ -375,18 +365,17 @@ impl Driver {
                 && cluster == Some(self.cluster.cluster_id),
             "the donor is unfit: {status:?}"
         );
-        let mut offer = service::peer_client::healing::Offer {
+        let mut offer = service::Offer {
             token: 1,
             size: COPY_BYTES,
-            ..service::peer_client::healing::Offer::default()
+            ..service::Offer::default()
         };
         offer.message.snapshot.get_or_insert_default().metadata = Some(raftpb::SnapshotMetadata {
             conf_state: None,
             index: Some(20),
             term: Some(2),
         });
-        let service::peer_client::healing::Offer { token, size, message } =
-            transmit(&offer, rng).ok_or("the offer is invalid")?;
+        let service::Offer { token, size, message } = transmit(&offer, rng).ok_or("the offer is invalid")?;
         Ok(Box::new(Offer { token, size, message }))
     }
 
@@ -420,7 +409,7 @@ impl Driver {
     }
 }
 
-pub fn joins() -> Iteration {
+pub(crate) fn joins() -> Iteration {
     let cluster = formed();
     Box::new(move |rng| {
         let damage = rng.one_in(3).then(|| Quarantine::new(Evidence::Wal, "a CRC differs"));
@@ -447,7 +436,7 @@ pub fn joins() -> Iteration {
     })
 }
 
-pub fn repairs() -> Iteration {
+pub(crate) fn repairs() -> Iteration {
     let cluster = formed();
     Box::new(move |rng| {
         let found = Quarantine::new(Evidence::Database, "a checksum differs");

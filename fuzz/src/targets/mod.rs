@@ -24,16 +24,16 @@ use anyhow::Context;
 use crate::mutate::FuzzRng;
 
 /// Generates one input and runs the target on it. A failure is a panic.
-pub type Iteration = Box<dyn FnMut(&mut FuzzRng<'_>)>;
+pub(crate) type Iteration = Box<dyn FnMut(&mut FuzzRng<'_>)>;
 
-pub struct Target {
+pub(crate) struct Target {
     pub name: &'static str,
     pub about: &'static str,
     /// Loads the seed corpus, once per process.
     pub prepare: fn() -> Iteration,
 }
 
-pub const ALL: &[Target] = &[
+pub(crate) const ALL: &[Target] = &[
     Target {
         name: "wal",
         about: "WAL segments with corrupt bytes",
@@ -171,7 +171,7 @@ pub const ALL: &[Target] = &[
     },
 ];
 
-pub fn find(name: &str) -> anyhow::Result<&'static Target> {
+pub(crate) fn find(name: &str) -> anyhow::Result<&'static Target> {
     let found = ALL.iter().find(|target| target.name == name);
     found.with_context(|| format!("unknown target {name}; run `fuzz list` to see the targets"))
 }

@@ -13,8 +13,7 @@ use api::{ClusterId, MemberId};
 use backend::{Backend, Bucket};
 use bytes::Bytes;
 use http::{Request, StatusCode};
-use member::database::DatabaseFile;
-use member::snapshot::{Incoming, Outgoing, write_part};
+use member::{DatabaseFile, Incoming, Outgoing, write_part};
 use peer::{
     Body, BoxFuture, Connect, Host, ImageReader, Io, NoLog, NoMetrics, PeerUrl, Refusal, RequestBody, StreamVerdict,
     Timing, Transport,
@@ -225,11 +224,11 @@ fn content(backend: &Backend) -> Vec<Vec<u8>> {
     content
 }
 
-pub fn transfers() -> Iteration {
+pub(crate) fn transfers() -> Iteration {
     let sender = sample::member(&SimDisk::new());
     let expected = content(&sender.parts.backend);
     let outgoing = Outgoing::take(&sender.parts.backend).expect("a snapshot");
-    let (digest, parts) = outgoing.verify_and_split().expect("an intact database");
+    let (digest, parts) = outgoing.verify().expect("an intact database");
     let message = Message {
         r#type: Some(MessageType::MsgSnap as i32),
         from: Some(1),

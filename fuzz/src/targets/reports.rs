@@ -7,10 +7,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use api::MemberId;
-use lifecycle::bootstrap::{self, Opened};
-use member::apply::ApplyOutcome;
-use member::fitness::{Delays, Report, Settings};
-use member::replicate::{Effect, Effects, Input, Replicator};
+use lifecycle::Opened;
+use member::{ApplyOutcome, Delays, Effect, Effects, FitnessSettings, Input, Replicator, Report};
 use prost::Message;
 use world::sim::SimDisk;
 
@@ -55,17 +53,17 @@ struct Cluster {
 fn start(name: &str, rng: &mut FuzzRng<'_>) -> Member {
     let mut config = sample::config(name, &NAMES);
     config.election_ticks = ELECTION_TICKS;
-    let parts = bootstrap::open(&SimDisk::new().dyn_disk(), &config, Duration::ZERO, sample::START_MS);
+    let parts = lifecycle::open(&SimDisk::new().dyn_disk(), &config, Duration::ZERO, sample::START_MS);
     let parts = parts.expect("a new member");
     let mut replicator = Replicator::new(parts.start.clone(), parts.progress.clone()).expect("a new member");
-    replicator.enable_fitness(Settings {
+    replicator.enable_fitness(FitnessSettings {
         steps_aside: true,
         priority: *rng.pick(&[50, 50, 0, 100]),
         delays: DELAYS,
     });
     // A slow member looks more closely at the speeds that the others report.
     if rng.one_in(4) {
-        parts.progress.note_scheduling_delay(TICK);
+        parts.progress.condition.note_scheduling_delay(TICK);
     }
     Member {
         parts,
@@ -142,7 +140,7 @@ impl Cluster {
     }
 }
 
-pub fn cluster() -> Iteration {
+pub(crate) fn cluster() -> Iteration {
     Box::new(|rng| {
         let mut cluster = Cluster {
             members: NAMES.iter().map(|name| start(name, rng)).collect(),

@@ -1,27 +1,27 @@
 //! A member that has done some work. The targets take their seeds from what it has written.
 
 use api::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest};
-use lifecycle::bootstrap::Config;
-use member::propose::Body;
+use lifecycle::Config;
+use member::Body;
 use world::sim::SimDisk;
 
 use super::node::Node;
 
-pub const START_MS: u64 = 1_800_000_000_000;
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
 
-pub fn url(name: &str) -> String {
+pub(crate) fn url(name: &str) -> String {
     format!("http://{name}.invalid:2380")
 }
 
 /// The settings of one member of a new cluster.
-pub fn config(name: &str, members: &[&str]) -> Config {
+pub(crate) fn config(name: &str, members: &[&str]) -> Config {
     let mut config = Config::single(name, "/data".into(), &url(name), "http://client.invalid:2379");
     config.initial_cluster = members.iter().map(|name| ((*name).to_owned(), url(name))).collect();
     config.wal_options.segment_bytes = 1 << 20;
     config
 }
 
-pub fn put(number: usize) -> PutRequest {
+pub(crate) fn put(number: usize) -> PutRequest {
     PutRequest {
         key: format!("/pods/{}", number % 13).into(),
         value: format!("value {number} ").repeat(number * 7 % 90).into(),
@@ -30,7 +30,7 @@ pub fn put(number: usize) -> PutRequest {
 }
 
 /// The only member of a cluster, after several commits with puts, deletions, a lease and a compaction.
-pub fn member(disk: &SimDisk) -> Node {
+pub(crate) fn member(disk: &SimDisk) -> Node {
     let mut node = Node::start(&disk.dyn_disk(), &config("a", &["a"]), START_MS).expect("a new member");
     let lease = LeaseGrantRequest { id: 7, ttl: 3600 };
     node.request(Body::LeaseGrant, &lease).expect("a lease");

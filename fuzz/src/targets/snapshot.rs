@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use etcdutl::restore::{Restore, Until, restore};
-use etcdutl::{hashkv, log, status};
-use lifecycle::bootstrap::{self, Config};
+use etcdutl::{Restore, Until, restore};
+use lifecycle::Config;
 use sha2::{Digest, Sha256};
 use world::sim::SimDisk;
 
@@ -33,7 +32,7 @@ fn restore_request(skip_hash_check: bool, bump_revision: u64) -> Restore {
     }
 }
 
-pub fn files() -> Iteration {
+pub(crate) fn files() -> Iteration {
     let good = corpus::gunzip("fixtures/snapshots/3.7.1-good.db.gz");
     Box::new(move |rng| {
         let mut bytes = good.clone();
@@ -52,10 +51,10 @@ pub fn files() -> Iteration {
         let disk = SimDisk::new();
         disk.install_file(Path::new(FILE), &bytes).expect("a file");
         let disk = disk.dyn_disk();
-        let _ = status::status(&disk, Path::new(FILE));
-        let _ = hashkv::hashkv(&disk, Path::new(FILE), 0);
+        let _ = etcdutl::status(&disk, Path::new(FILE));
+        let _ = etcdutl::hashkv(&disk, Path::new(FILE), 0);
         let bump = if rng.one_in(2) { 1000 } else { 0 };
-        if restore(&disk, &restore_request(rng.one_in(2), bump), log::nowhere).is_err() {
+        if restore(&disk, &restore_request(rng.one_in(2), bump), etcdutl::log_nowhere).is_err() {
             assert!(
                 !disk.exists(Path::new("/data")).expect("a healthy disk"),
                 "a failed restore left a data directory"
@@ -63,9 +62,9 @@ pub fn files() -> Iteration {
             return;
         }
         let config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
-        if let Ok(opened) = bootstrap::open(&disk, &config, Duration::ZERO, 1) {
+        if let Ok(opened) = lifecycle::open(&disk, &config, Duration::ZERO, 1) {
             assert!(
-                !opened.notes.contains(&bootstrap::Note::Created),
+                !opened.notes.contains(&lifecycle::Note::Created),
                 "the member started empty instead of from the snapshot"
             );
         }

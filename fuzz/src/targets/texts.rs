@@ -4,8 +4,8 @@ use compat::duration::GoDuration;
 use compat::{goflag, pflag, strconv, url};
 use config::{Config, flags};
 use dial::srv;
-use member::auth::AuthInfo;
-use service::auth::jwt::Jwt;
+use member::AuthInfo;
+use service::Jwt;
 
 use super::Iteration;
 
@@ -99,7 +99,7 @@ fn check_text(text: &str) {
     let _ = url::split_host_port(text);
 }
 
-pub fn values() -> Iteration {
+pub(crate) fn values() -> Iteration {
     let mut seeds: Vec<Vec<u8>> = [
         "1h2m3.5s",
         "-1us",
@@ -144,7 +144,7 @@ pub fn values() -> Iteration {
     })
 }
 
-pub fn yaml() -> Iteration {
+pub(crate) fn yaml() -> Iteration {
     let mut full_config = String::new();
     for flag in flags::all() {
         if let Some(key) = flag.yaml_key() {
@@ -188,7 +188,7 @@ pub fn yaml() -> Iteration {
 }
 
 /// A JWT that was changed in any way must be rejected.
-pub fn tokens() -> Iteration {
+pub(crate) fn tokens() -> Iteration {
     const NOW: u64 = 1_700_000_000;
     let key = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(key.path(), "a secret for tests").expect("the file is written");
@@ -210,7 +210,7 @@ pub fn tokens() -> Iteration {
 }
 
 /// Responses to an SRV query, as a DNS server or an attacker who spoofs it could send them.
-pub fn dns() -> Iteration {
+pub(crate) fn dns() -> Iteration {
     const NAME: &str = "_etcd-server._tcp.example.com";
     let query = srv::encode_query(7, NAME).expect("a valid DNS name");
     let mut valid = query[..query.len() - 11].to_vec();
@@ -234,7 +234,7 @@ pub fn dns() -> Iteration {
     })
 }
 
-pub fn quotas() -> Iteration {
+pub(crate) fn quotas() -> Iteration {
     let seeds = [br#"{"version":1,"quotas":[{"prefix":"/a/","bytes":10,"keys":5},{"prefixBase64":"/w==","keys":1,"warn":true}]}"#.to_vec()];
     Box::new(move |rng| {
         let value = rng.mutated(&seeds, &[b"0", b"-", b"null", b"\\ud800", b"\\n", b"18446744073709551615", b"[["]);

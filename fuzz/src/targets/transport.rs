@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http2::client::Options;
 use http2::{
-    Body, BoxFuture, Connection, Context, Encoded, HttpHandler, MessageReceiver, MessageSender, Metadata, MethodId,
-    Reply, Route, Service, Status,
+    Body, BoxFuture, ClientOptions, Connection, Context, Encoded, HttpHandler, MessageReceiver, MessageSender,
+    Metadata, MethodId, Reply, Route, Service, Status,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -207,7 +206,7 @@ fn runtime() -> tokio::runtime::Runtime {
 /// A connection must end within this virtual time after its peer has closed it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-pub fn server() -> Iteration {
+pub(crate) fn server() -> Iteration {
     let runtime = runtime();
     Box::new(move |rng| {
         let mut bytes = if rng.one_in(20) { Vec::new() } else { PREFACE.to_vec() };
@@ -257,7 +256,7 @@ async fn exchange(stream: tokio::io::DuplexStream, bytes: &[u8], chunk: usize) {
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, read.read_to_end(&mut response)).await;
 }
 
-pub fn client() -> Iteration {
+pub(crate) fn client() -> Iteration {
     let runtime = runtime();
     Box::new(move |rng| {
         let mut bytes = frame(4, 0, 0, &[]);
@@ -265,7 +264,7 @@ pub fn client() -> Iteration {
         let chunk_len = 1 + rng.below(bytes.len() + 1);
         runtime.block_on(async {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
-            let (client, connection) = http2::client::connect(ours, Options::default());
+            let (client, connection) = http2::connect(ours, ClientOptions::default());
             let connection = tokio::spawn(connection);
             let metadata = Metadata::new();
             let unary = {

@@ -5,13 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::pb::raftpb::Entry;
-use backup::object::Meta;
-use backup::state::State;
-use backup::target::Item;
-use backup::uploader::{
-    Effect, Log, LogError, Observation, Position, Request, Response, Settings, TargetRequest, Timing, Uploader,
+use backup::{
+    Effect, History, HistoryName, Item, Log, LogError, Meta, Observation, Position, Request, Response, Settings, State,
+    TargetRequest, Timing, Uploader,
 };
-use backup::{History, HistoryName};
 
 use super::Iteration;
 use super::backups::edit_name;
@@ -81,6 +78,7 @@ impl Member {
             at: self.now,
             wall: self.wall,
             applied: self.applied,
+            consistent_index: self.applied.index,
             confirmed: Some(self.now),
             rank: 0,
             is_alone: true,
@@ -160,7 +158,7 @@ impl Member {
     }
 }
 
-pub fn listings() -> Iteration {
+pub(crate) fn listings() -> Iteration {
     Box::new(|rng| {
         let mut member = Member {
             uploader: start_uploader(State::default()),

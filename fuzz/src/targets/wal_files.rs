@@ -34,7 +34,7 @@ fn read(segments: &[Vec<u8>]) {
         if let Err(error) = wal::read(&disk, dir, &start) {
             assert_names_file(&error);
         }
-        let opened = match Wal::open_with(&disk, dir, &start, options()) {
+        let opened = match Wal::open(&disk, dir, &start, options()) {
             Ok(opened) => opened,
             Err(error) => {
                 assert_names_file(&error);
@@ -73,7 +73,7 @@ fn assert_names_file(error: &WalError) {
     assert!(text.contains(".wal") || text.contains(DIR), "the error names no file: {text}");
 }
 
-pub fn bytes() -> Iteration {
+pub(crate) fn bytes() -> Iteration {
     let seeds = corpus::files(&DIRECTORIES, "wal");
     Box::new(move |rng| {
         let bytes = rng.mutated(&seeds, &[&[0; 8], &[0xff; 8], &[0, 0, 0, 0, 0, 0, 0, 0x87]]);
@@ -138,7 +138,7 @@ fn join_records(raw_records: &[RawRecord]) -> Vec<u8> {
     out
 }
 
-pub fn records() -> Iteration {
+pub(crate) fn records() -> Iteration {
     let seeds: Vec<Vec<RawRecord>> = corpus::files(&DIRECTORIES, "wal")
         .iter()
         .map(|bytes| split_records(bytes))
@@ -174,7 +174,7 @@ pub fn records() -> Iteration {
     })
 }
 
-pub fn snap() -> Iteration {
+pub(crate) fn snap() -> Iteration {
     let seeds = corpus::files(&["3.5.33-snaps", "3.6.14-snaps", "3.7.1-snaps"], "snap");
     Box::new(move |rng| {
         let bytes = rng.mutated(&seeds, &[]);
@@ -201,7 +201,7 @@ fn open_snapshot(snapshot: &api::pb::raftpb::Snapshot) {
     }
 }
 
-pub fn v2store() -> Iteration {
+pub(crate) fn v2store() -> Iteration {
     let data = |bytes: Vec<u8>| {
         let snapshot = snap::decode(bytes.into(), Path::new("/x.snap")).expect("a valid seed");
         snapshot.data.expect("a store").to_vec()
@@ -220,7 +220,7 @@ pub fn v2store() -> Iteration {
     })
 }
 
-pub fn request() -> Iteration {
+pub(crate) fn request() -> Iteration {
     let mut seeds = Vec::new();
     for bytes in corpus::files(&DIRECTORIES, "wal") {
         let entries = split_records(&bytes).into_iter().filter(|raw| raw.kind == wal::kind::ENTRY);
@@ -235,7 +235,7 @@ pub fn request() -> Iteration {
     assert!(seeds.len() > 100);
     Box::new(move |rng| {
         let bytes = Bytes::from(rng.mutated(&seeds, &[b"/0/members/", b"/0/version", b"PUT", b"SYNC"]));
-        if let Err(error) = member::request::decode(bytes.clone()) {
+        if let Err(error) = member::decode_request(bytes.clone()) {
             assert!(!error.to_string().is_empty());
         }
         // Also treat the bytes as a client's request.

@@ -4,10 +4,10 @@ use std::fmt::Write;
 
 use compat::cobra::{self, Kind};
 use config::flags::{self, Bind};
-use proxy::commands::ETCD;
+use proxy::ETCD;
 
 /// The scripts, by path relative to `/usr/share`.
-pub fn server() -> Vec<(String, String)> {
+pub(crate) fn server() -> Vec<(String, String)> {
     vec![
         ("bash-completion/completions/etcd".to_owned(), bash()),
         ("zsh/vendor-completions/_etcd".to_owned(), zsh()),

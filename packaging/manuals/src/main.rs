@@ -38,6 +38,6 @@ fn all() -> Vec<(String, String)> {
     let summary = "command-line client for an etcd cluster";
     files.extend(tool_page::files(&etcdctl::ROOT, summary, Some("ETCDCTL_")));
     let summary = "offline tool for etcd data directories, snapshots and backups";
-    files.extend(tool_page::files(&etcdutl::commands::ETCDUTL, summary, None));
+    files.extend(tool_page::files(&etcdutl::ETCDUTL, summary, None));
     files
 }

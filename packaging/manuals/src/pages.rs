@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use compat::cobra::Command;
 use config::flags;
-use proxy::commands::ETCD;
+use proxy::ETCD;
 use telemetry::metrics::{IDLE, is_idle};
 
 /// The flags of every command, by its full name.
@@ -27,7 +27,7 @@ fn commands() -> Commands {
     let help = BTreeSet::from(["help"]);
     add("etcd", &help, &ETCD, &mut all);
     add("etcdctl", &help, &etcdctl::ROOT, &mut all);
-    add("etcdutl", &help, &etcdutl::commands::ETCDUTL, &mut all);
+    add("etcdutl", &help, &etcdutl::ETCDUTL, &mut all);
     all.entry("etcd".to_owned()).or_default().extend(flags::all().map(|flag| flag.name));
     all
 }

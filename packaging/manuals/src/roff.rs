@@ -1,7 +1,7 @@
 //! A minimal writer for man pages, in roff.
 
 /// A manual page.
-pub struct Page(String);
+pub(crate) struct Page(String);
 
 /// Escapes text so that roff interprets none of it.
 fn escaped(text: &str) -> String {
@@ -15,38 +15,38 @@ fn escaped(text: &str) -> String {
 }
 
 impl Page {
-    pub fn new(name: &str, version: &str, summary: &str) -> Page {
+    pub(crate) fn new(name: &str, version: &str, summary: &str) -> Page {
         let mut page = Page(format!(".TH {} 1 \"\" \"{name} {version}\"\n", name.to_uppercase()));
         page.section("NAME");
         page.text(&format!("{name} - {summary}"));
         page
     }
 
-    pub fn section(&mut self, title: &str) {
+    pub(crate) fn section(&mut self, title: &str) {
         self.0 += &format!(".SH {}\n", escaped(&title.to_uppercase()));
     }
 
-    pub fn subsection(&mut self, title: &str) {
+    pub(crate) fn subsection(&mut self, title: &str) {
         self.0 += &format!(".SS {}\n", escaped(title));
     }
 
-    pub fn text(&mut self, text: &str) {
+    pub(crate) fn text(&mut self, text: &str) {
         self.0 += &format!("{}\n", escaped(text));
     }
 
-    pub fn paragraph(&mut self, text: &str) {
+    pub(crate) fn paragraph(&mut self, text: &str) {
         self.0 += ".PP\n";
         self.text(text);
     }
 
     /// A tagged paragraph: `term` in bold, then `suffix`, with `text` below.
-    pub fn entry(&mut self, term: &str, suffix: &str, text: &str) {
+    pub(crate) fn entry(&mut self, term: &str, suffix: &str, text: &str) {
         let gap = if suffix.is_empty() { "" } else { " " };
         self.0 += &format!(".TP\n\\fB{}\\fR{gap}{}\n", escaped(term), escaped(suffix));
         self.text(text);
     }
 
-    pub fn finish(self) -> String {
+    pub(crate) fn finish(self) -> String {
         self.0
     }
 }

@@ -1,8 +1,8 @@
 //! `etcd(1)`.
 
+use config::ETCD_VERSION;
 use config::flags::{Bind, Flag, GROUPS};
-use config::help::ETCD_VERSION;
-use proxy::commands::ETCD;
+use proxy::ETCD;
 
 use crate::roff::Page;
 use crate::tool_page::describe;
@@ -17,7 +17,7 @@ const FILES: &[(&str, &str)] = &[
     ("/var/lib/etcd", "Data of the service."),
 ];
 
-pub fn page() -> String {
+pub(crate) fn page() -> String {
     let mut page = Page::new("etcd", ETCD_VERSION, "a distributed, reliable key-value store");
     page.section("Synopsis");
     page.text("etcd [--FLAG=VALUE]...");

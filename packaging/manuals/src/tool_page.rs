@@ -1,13 +1,13 @@
 //! The man page and completion scripts of a tool, generated from its command tree.
 
 use compat::cobra::{self, Command, Flag};
-use config::help::ETCD_VERSION;
+use config::ETCD_VERSION;
 
 use crate::roff::Page;
 
 /// The tool's files, by path relative to `/usr/share`. `prefix` is that of the environment variables that set its
 /// global flags, if it has any.
-pub fn files<R>(root: &Command<R>, summary: &str, prefix: Option<&str>) -> Vec<(String, String)> {
+pub(crate) fn files<R>(root: &Command<R>, summary: &str, prefix: Option<&str>) -> Vec<(String, String)> {
     let name = root.name();
     let script = |shell| cobra::script(name, shell).expect("a shell that cobra knows");
     vec![
@@ -41,7 +41,7 @@ fn page<R>(root: &Command<R>, summary: &str, prefix: Option<&str>) -> String {
 }
 
 /// Adds a command and its subcommands, each with its flags. `parent_path` is the text that precedes its name.
-pub fn describe<R>(page: &mut Page, parent_path: &str, command: &Command<R>) {
+pub(crate) fn describe<R>(page: &mut Page, parent_path: &str, command: &Command<R>) {
     if command.hidden {
         return;
     }
@@ -84,7 +84,7 @@ mod tests {
     fn every_command_has_a_section() {
         let pages = [
             ("etcdctl-commands", 40, page(&etcdctl::ROOT, "", Some("ETCDCTL_"))),
-            ("etcdutl-commands", 5, page(&etcdutl::commands::ETCDUTL, "", None)),
+            ("etcdutl-commands", 5, page(&etcdutl::ETCDUTL, "", None)),
         ];
         for (table, min_commands, page) in pages {
             let commands = commands(table);

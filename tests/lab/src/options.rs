@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::hosts::host::Release;
 use crate::scenario::{GROUPS, Scenario, Tier, read_group};
 
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
   faults run --bin DIR [OPTION...] [SCENARIO[/SCHEDULE]...]
 
 Runs scenarios of tests/lab/scenarios, each member in its own network namespace. It needs root.
@@ -33,7 +33,7 @@ Runs scenarios of tests/lab/scenarios, each member in its own network namespace.
 
 /// What a trial needs from the command line.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Paths {
+pub(crate) struct Paths {
     pub bin: PathBuf,
     pub etcd: Option<PathBuf>,
     pub etcd36: Option<PathBuf>,
@@ -44,7 +44,7 @@ pub struct Paths {
 }
 
 impl Paths {
-    pub fn of(&self, release: Release) -> anyhow::Result<&Path> {
+    pub(crate) fn of(&self, release: Release) -> anyhow::Result<&Path> {
         match release {
             Release::Current => Ok(&self.bin),
             Release::Etcd => self.etcd.as_deref().context("it needs --etcd"),
@@ -56,7 +56,7 @@ impl Paths {
 }
 
 #[derive(Debug, Default)]
-pub struct Options {
+pub(crate) struct Options {
     pub paths: Paths,
     pub scenarios: Vec<(String, Scenario)>,
     pub parallel: usize,
@@ -69,7 +69,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn parse(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Options> {
+    pub(crate) fn parse(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Options> {
         let mut options = Options {
             parallel: 6,
             seed: 1,

@@ -23,7 +23,7 @@ const MAX_BATCHES: u64 = 4;
 const PARALLEL_REPETITIONS: usize = 2;
 
 /// All trials of one schedule on one system.
-pub struct Series {
+pub(crate) struct Series {
     pub first: Trial,
     /// Without the attempts that were spoiled.
     pub outcomes: Vec<Outcome>,
@@ -65,7 +65,7 @@ impl Series {
     }
 }
 
-pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     if options.only_lists {
         for (name, scenario) in &options.scenarios {
             println!("{name} ({:?}): {}", scenario.tier, scenario.schedules.join("; "));

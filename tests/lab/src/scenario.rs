@@ -15,7 +15,7 @@ use crate::hosts::host::Release;
 use crate::hosts::profile::Profile;
 
 /// Each file's scenarios run in the CI stage of that name.
-pub const GROUPS: [(&str, &str); 6] = [
+pub(crate) const GROUPS: [(&str, &str); 6] = [
     ("faults", include_str!("../scenarios/faults.toml")),
     ("harm", include_str!("../scenarios/harm.toml")),
     ("calm", include_str!("../scenarios/calm.toml")),
@@ -27,14 +27,14 @@ const SCHEDULES: &str = include_str!("../schedules.toml");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Tier {
+pub(crate) enum Tier {
     Default,
     Release,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scenario {
+pub(crate) struct Scenario {
     pub tier: Tier,
     #[serde(default = "three_of_ours")]
     pub members: Vec<Release>,
@@ -72,13 +72,13 @@ fn one<T: From<u8>>() -> T {
 }
 
 /// The scenarios of one group by name, before any change by the command line.
-pub fn read_group(text: &str) -> anyhow::Result<BTreeMap<String, Value>> {
+pub(crate) fn read_group(text: &str) -> anyhow::Result<BTreeMap<String, Value>> {
     Ok(toml::from_str(text)?)
 }
 
 impl Scenario {
     /// Each change is `KEY=VALUE`, where the value is TOML, JSON or a bare word.
-    pub fn new(mut fields: Value, changes: &[String]) -> anyhow::Result<Scenario> {
+    pub(crate) fn new(mut fields: Value, changes: &[String]) -> anyhow::Result<Scenario> {
         for change in changes {
             let (path, value) = change.split_once('=').with_context(|| format!("--set {change} lacks a value"))?;
             let field = path.split('.').try_fold(&mut fields, |table, key| {
@@ -95,16 +95,16 @@ impl Scenario {
         Ok(scenario)
     }
 
-    pub fn size(&self) -> u8 {
+    pub(crate) fn size(&self) -> u8 {
         self.members.len() as u8
     }
 
-    pub fn has(&self, check: &Check) -> bool {
+    pub(crate) fn has(&self, check: &Check) -> bool {
         self.checks.contains(check)
     }
 
     /// The steps of all rounds. Those in one group overlap, and a group begins when the cluster has recovered.
-    pub fn groups(&self, schedule: &str, seed: u64) -> anyhow::Result<Vec<Vec<Step>>> {
+    pub(crate) fn groups(&self, schedule: &str, seed: u64) -> anyhow::Result<Vec<Vec<Step>>> {
         let named: BTreeMap<String, String> = toml::from_str(SCHEDULES)?;
         let text = named.get(schedule).map_or(schedule, String::as_str);
         parse_schedule(&vec![text; self.rounds].join(","), seed).with_context(|| format!("the schedule {schedule:?}"))

@@ -25,7 +25,7 @@ use crate::options::Paths;
 use crate::scenario::Scenario;
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct Trial {
+pub(crate) struct Trial {
     /// The scenario's.
     pub name: String,
     pub scenario: Scenario,
@@ -40,7 +40,7 @@ pub struct Trial {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub violations: Vec<String>,
     /// Why the trial says nothing about the cluster, and is to be repeated.
     pub spoiled: Option<String>,
@@ -64,13 +64,13 @@ impl fmt::Display for Trial {
 
 impl Trial {
     /// libfaketime slows a member down, so only these trials load it.
-    pub fn steps_clocks(&self) -> bool {
+    pub(crate) fn steps_clocks(&self) -> bool {
         let steps = self.scenario.groups(&self.schedule, 0).unwrap_or_default().concat();
         self.scenario.random.is_some() || steps.iter().any(|step| step.kind == Kind::Clock)
     }
 
     /// The command that runs this schedule on a new cluster.
-    pub fn command(&self, shared_arguments: &[String], outcome: &Outcome) -> String {
+    pub(crate) fn command(&self, shared_arguments: &[String], outcome: &Outcome) -> String {
         let quoted: Vec<String> = shared_arguments.iter().map(|word| format!("'{word}'")).collect();
         let selection = match outcome.window {
             Some(window) => format!("--set random.from-window={window} --set random.windows=1 {}", self.name),
@@ -80,7 +80,7 @@ impl Trial {
     }
 }
 
-pub async fn run(trial: Trial) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(trial: Trial) -> anyhow::Result<ExitCode> {
     let Some(dir) = sandbox::work_dir() else {
         return sandbox::run(trial.keep.as_deref()).await;
     };

@@ -12,7 +12,7 @@ const OPERATIONS: [(&str, Operations); 5] = [
     ("restore", Operations::Restore),
 ];
 
-pub struct Arguments {
+pub(crate) struct Arguments {
     pub seeds: u64,
     pub from: u64,
     pub settings: Settings,
@@ -25,7 +25,7 @@ pub struct Arguments {
     pub report: Option<PathBuf>,
 }
 
-pub fn usage() -> String {
+pub(crate) fn usage() -> String {
     let names = |names: &mut dyn Iterator<Item = &'static str>| names.collect::<Vec<_>>().join("|");
     format!(
         "usage: sim [--seeds N] [--from S] [--report FILE] [--keep-going] [--shrink] [--verbose]\n\
@@ -42,7 +42,7 @@ pub fn usage() -> String {
 
 impl Arguments {
     /// Returns `None` for an unknown flag, or a missing or invalid value.
-    pub fn parse(mut args: impl Iterator<Item = String>) -> Option<Arguments> {
+    pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Option<Arguments> {
         let mut parsed = Arguments {
             seeds: 100,
             from: 1,
@@ -94,7 +94,7 @@ impl Arguments {
 }
 
 /// The shell command that replays `seed` with `settings`.
-pub fn replay_command(seed: u64, settings: &Settings) -> String {
+pub(crate) fn replay_command(seed: u64, settings: &Settings) -> String {
     let mut command = format!("cargo run --bin sim -- --from {seed} --seeds 1");
     if let Some(members) = settings.members {
         command += &format!(" --members {members}");

@@ -8,7 +8,7 @@ use sim::backups::{Bug, Counts, run};
 use crate::SEED;
 use crate::arguments::Arguments;
 
-pub fn run_seeds(arguments: &Arguments) -> ExitCode {
+pub(crate) fn run_seeds(arguments: &Arguments) -> ExitCode {
     let (mut counts, mut passed, mut failed) = (Counts::new(), 0, 0);
     for seed in arguments.from..arguments.from + arguments.seeds {
         SEED.store(seed, Ordering::Relaxed);

@@ -3,9 +3,9 @@
 use sim::cluster::{InjectedBug, Settings, run};
 
 /// A search for an injected bug stops after this many runs.
-pub const MAX_RUNS: u64 = 10_000;
+pub(crate) const MAX_RUNS: u64 = 10_000;
 
-pub struct Canary {
+pub(crate) struct Canary {
     pub name: &'static str,
     pub description: &'static str,
     /// The number of runs that each search took, sorted. `None` if the search did not catch the bug.
@@ -15,17 +15,17 @@ pub struct Canary {
 }
 
 impl Canary {
-    pub fn is_caught(&self) -> bool {
+    pub(crate) fn is_caught(&self) -> bool {
         self.median().is_some()
     }
 
-    pub fn median(&self) -> Option<u64> {
+    pub(crate) fn median(&self) -> Option<u64> {
         self.runs.get(self.runs.len() / 2).copied().flatten()
     }
 }
 
 /// Searches `times` times for each injected bug. The searches for one bug use disjoint seeds, starting at `from`.
-pub fn measure(times: usize, from: u64, settings: &Settings) -> Vec<Canary> {
+pub(crate) fn measure(times: usize, from: u64, settings: &Settings) -> Vec<Canary> {
     let selected = InjectedBug::ALL
         .iter()
         .filter(|(_, bug, _)| settings.planted.is_none_or(|one| one == *bug));

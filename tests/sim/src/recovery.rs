@@ -1,6 +1,6 @@
 //! The recovery paths that simulation runs rarely or never reach, and why.
 
-use world::recovery::RecoveryPath;
+use world::RecoveryPath;
 
 /// The reason why runs need not reach a recovery path, or `None` if a few hundred runs must reach it.
 pub fn exemption(path: RecoveryPath) -> Option<&'static str> {

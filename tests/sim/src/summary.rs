@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use sim::cluster::Report;
 use sim::recovery::exemption;
-use world::recovery::RecoveryPath;
+use world::RecoveryPath;
 
 use crate::canaries::{Canary, MAX_RUNS};
 
-pub struct Summary {
+pub(crate) struct Summary {
     from: u64,
     pub seeds: u64,
     pub elapsed: Duration,
@@ -22,7 +22,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn new(from: u64) -> Summary {
+    pub(crate) fn new(from: u64) -> Summary {
         Summary {
             from,
             seeds: 0,
@@ -33,7 +33,7 @@ impl Summary {
         }
     }
 
-    pub fn add(&mut self, report: &Report) {
+    pub(crate) fn add(&mut self, report: &Report) {
         let totals = &mut self.totals;
         totals.events += report.events;
         totals.answered += report.answered;
@@ -51,7 +51,7 @@ impl Summary {
         add(&mut totals.happened, &report.happened);
     }
 
-    pub fn progress(&self) -> String {
+    pub(crate) fn progress(&self) -> String {
         let rate = self.seeds as f64 / self.elapsed.as_secs_f64();
         format!("{} runs, {} failed, {rate:.1} runs/s", self.seeds, self.failed.len())
     }

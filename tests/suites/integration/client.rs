@@ -481,7 +481,7 @@ async fn too_many_pings_doubles_keepalive_interval() {
 #[tokio::test]
 async fn a_lease_is_renewed_after_an_overload() {
     let (_server, address, _task) = start().await;
-    let mut keeper = client::lease::LeaseKeeper::new(&client(&[&address], |_| {}));
+    let mut keeper = client::LeaseKeeper::new(&client(&[&address], |_| {}));
     keeper.renew(7);
     assert_eq!(keeper.next().await.unwrap().0.ttl, 60);
 }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use futures_util::future::join_all;
-use http2::Metadata;
-use http2::client::Client;
+use http2::{Client, Metadata};
 use serde_json::{Value, json};
 use telemetry::log::Rotation;
 

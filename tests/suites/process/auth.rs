@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::io::Read;
 
 use compat::protojson;
-use http2::client::Client;
-use http2::{Encoded, Metadata};
+use http2::{Client, Encoded, Metadata};
 use serde_json::{Value, json};
 
 use crate::tls;
@@ -23,7 +22,7 @@ fn recorded_history() -> Vec<Value> {
 }
 
 /// Makes one unary call with JSON messages. Returns the response, or the error as `code` and `message`.
-pub async fn call_json(client: &Client, method: &str, request: &Value, token: Option<&str>) -> Value {
+pub(crate) async fn call_json(client: &Client, method: &str, request: &Value, token: Option<&str>) -> Value {
     let path: &'static str = format!("/etcdserverpb.{method}").leak();
     let types = protojson::method(path).expect("a method of etcd");
     let mut metadata = Metadata::new();
@@ -41,7 +40,7 @@ pub async fn call_json(client: &Client, method: &str, request: &Value, token: Op
     }
 }
 
-pub fn json_to_protobuf(kind: protojson::MessageType, json: &Value) -> Vec<u8> {
+pub(crate) fn json_to_protobuf(kind: protojson::MessageType, json: &Value) -> Vec<u8> {
     let mut values = protojson::Values::new(1 << 20);
     values.push(json.to_string().as_bytes());
     values.end();
@@ -116,7 +115,7 @@ async fn responses_match_those_recorded_from_etcd() {
 
 /// Adds root with a password, and alice with no password and read-write permission on the prefix `a`. Then enables
 /// authentication.
-pub async fn enable_auth(client: &Client) {
+pub(crate) async fn enable_auth(client: &Client) {
     for (method, request) in [
         ("Auth/UserAdd", json!({"name": "root", "password": "pw"})),
         ("Auth/UserGrantRole", json!({"user": "root", "role": "root"})),
@@ -136,12 +135,12 @@ pub async fn enable_auth(client: &Client) {
 }
 
 /// Returns a token for root.
-pub async fn login(client: &Client) -> String {
+pub(crate) async fn login(client: &Client) -> String {
     let response = call_json(client, "Auth/Authenticate", &json!({"name": "root", "password": "pw"}), None).await;
     response["token"].as_str().unwrap_or_else(|| panic!("{response}")).to_owned()
 }
 
-pub fn error_message(response: &Value) -> &str {
+pub(crate) fn error_message(response: &Value) -> &str {
     response["message"].as_str().unwrap_or_default()
 }
 

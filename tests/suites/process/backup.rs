@@ -5,13 +5,10 @@ mod forks;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ::backup::object::Relation;
-use ::backup::{History, Target};
+use ::backup::{History, Relation, Target};
 use api::pb::etcdserverpb as pb;
 use api::pb::quorate::{BackupSnapshotRequest, BackupStatusRequest, BackupStatusResponse};
-use etcdutl::recover::{self, Recover, recover_with};
-use etcdutl::restore::{Restore, Until, restore};
-use etcdutl::{backup, hashkv::hashkv, log, print::Format};
+use etcdutl::{Format, Recover, Restore, Until, hashkv, recover, restore};
 use mvcc::HashKv;
 
 use testkit::cluster::{Cluster, PUT};
@@ -82,7 +79,7 @@ impl BackupCluster {
 }
 
 fn disk() -> world::DynDisk {
-    std::sync::Arc::new(world::os::OsDisk::without_sync())
+    std::sync::Arc::new(world::OsDisk::without_sync())
 }
 
 fn restore_options(url: &str, data_dir: &Path, until: Until) -> Restore {
@@ -102,7 +99,7 @@ fn restore_options(url: &str, data_dir: &Path, until: Until) -> Restore {
 }
 
 fn restore_and_hash(url: &str, data_dir: &Path, until: Until) -> Result<HashKv, String> {
-    restore(&disk(), &restore_options(url, data_dir, until), log::nowhere).map_err(|failure| failure.text)?;
+    restore(&disk(), &restore_options(url, data_dir, until), etcdutl::log_nowhere).map_err(|failure| failure.text)?;
     Ok(hashkv(&disk(), &data_dir.join("member/snap/db"), 0).unwrap())
 }
 
@@ -171,7 +168,7 @@ async fn restores_succeed_after_deletes_crashes_and_target_outages() {
     }
     assert_eq!(fixture.restore("lost", Until::Newest), Ok(last));
     assert_eq!(
-        backup::list(&fixture.url, Format::Simple).unwrap().lines().count(),
+        etcdutl::list_backups(&fixture.url, Format::Simple).unwrap().lines().count(),
         1,
         "one chain without a gap"
     );
@@ -180,7 +177,7 @@ async fn restores_succeed_after_deletes_crashes_and_target_outages() {
 
 /// Corrupts each backup file in turn. `verify` must name the file, and a restore must name it or give the right data.
 fn check_corruption_is_detected(fixture: &BackupCluster, intact: &HashKv) {
-    backup::verify(&fixture.url).unwrap();
+    etcdutl::verify_backup(&fixture.url).unwrap();
     let chain = fs::read_dir(&fixture.backup_dir).unwrap().next().unwrap().unwrap().path();
     let mut files: Vec<PathBuf> = fs::read_dir(&chain).unwrap().map(|file| file.unwrap().path()).collect();
     files.retain(|file| !file.to_string_lossy().contains("/meta-") && !file.to_string_lossy().ends_with(".unfinished"));
@@ -192,7 +189,7 @@ fn check_corruption_is_detected(fixture: &BackupCluster, intact: &HashKv) {
         changed[content.len() / 2] ^= 1;
         for (kind, corrupt_content) in [&content[..content.len() / 2], &changed[..], &[]].into_iter().enumerate() {
             fs::write(file, corrupt_content).unwrap();
-            let found = backup::verify(&fixture.url).unwrap_err().text;
+            let found = etcdutl::verify_backup(&fixture.url).unwrap_err().text;
             let name = file.file_name().unwrap().to_str().unwrap();
             assert!(found.contains(name), "{found}");
             match fixture.restore(&format!("damaged {at} {kind}"), Until::Newest) {
@@ -213,7 +210,7 @@ fn check_corruption_is_detected(fixture: &BackupCluster, intact: &HashKv) {
     {
         fs::remove_file(snapshot).unwrap();
     }
-    let found = backup::verify(&fixture.url).unwrap_err().text;
+    let found = etcdutl::verify_backup(&fixture.url).unwrap_err().text;
     assert!(found.contains("has no snapshot"), "{found}");
 }
 
@@ -284,7 +281,9 @@ async fn a_restored_cluster_names_its_parent_and_expires_it() {
         ..restore_options(&fixture.url, data_dir, Until::Newest)
     };
     assert_eq!(
-        restore(&disk(), &bumped(&fixture.spec.data), log::nowhere).unwrap().revision,
+        restore(&disk(), &bumped(&fixture.spec.data), etcdutl::log_nowhere)
+            .unwrap()
+            .revision,
         revision + 1000
     );
     let member = fixture.spec.start();
@@ -319,7 +318,7 @@ async fn a_second_restore_replaces_the_first() {
                 Until::Newest,
             )
         };
-        restore(&disk(), &options, log::nowhere).unwrap();
+        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
     }
     assert_eq!(fixture.restored_revision(&fixture.url), Ok(last));
     let histories = fixture.histories();
@@ -346,13 +345,13 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
         bump_revision: 1000,
     };
     let recover = |backup: Option<&str>, ignores_backup, is_dry_run| {
-        let options = recover::Options {
+        let options = etcdutl::RecoverOptions {
             backup: backup.map(str::to_owned),
             ignores_backup,
             is_dry_run,
             ..Default::default()
         };
-        recover_with(&disk(), &request, &options, log::nowhere).unwrap_or_else(|failure| failure.text)
+        recover(&disk(), &request, &options, etcdutl::log_nowhere).unwrap_or_else(|failure| failure.text)
     };
     assert!(recover(None, false, false).starts_with("the backup holds writes"));
     assert!(recover(Some("file:///missing"), false, true).contains("Warning: the backup could not be read"));
@@ -377,7 +376,7 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
     assert!(refusal.contains("more than one history"), "{refusal}\n{:#?}", histories());
     member.terminate();
     fs::rename(&spec.data, dir.path().join("moved")).unwrap();
-    let again = recover_with(&disk(), &request, &Default::default(), log::nowhere).unwrap_err();
+    let again = etcdutl::recover(&disk(), &request, &Default::default(), etcdutl::log_nowhere).unwrap_err();
     assert!(format!("{again:?}").contains(&histories()[old.len()].name.to_string()), "{again:?}");
 }
 
@@ -429,7 +428,7 @@ async fn a_lost_segment_is_repaired_and_a_missing_target_is_reported() {
     let member = fixture.spec.start();
     let revision = back_up(&member).await;
     assert!(member.terminate().success());
-    backup::verify(&fixture.url).unwrap();
+    etcdutl::verify_backup(&fixture.url).unwrap();
     assert_eq!(fixture.restored_revision(&fixture.url), Ok(revision));
 
     fs::rename(&target, fixture.dir.path().join("unmounted")).unwrap();

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use api::Error;
 use api::pb::etcdserverpb as pb;
-use client::lease::LeaseKeeper;
-use client::watch::{ReadAhead, Update, WatchSet};
-use client::{Client, Watch};
+use client::{Client, LeaseKeeper, ReadAhead, Update, Watch, WatchSet};
 use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
 use testkit::member::{Member, Signal};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
@@ -17,7 +15,7 @@ use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 use crate::peer_identity::add_request;
 use crate::proxy::{metric, wait_for_watchers};
 
-pub fn client_of(members: &[&Member]) -> Client {
+pub(crate) fn client_of(members: &[&Member]) -> Client {
     Client::new(client::Options {
         endpoints: members.iter().map(|member| member.endpoint.parse().unwrap()).collect(),
         request_timeout: Some(WAIT_TIMEOUT),
@@ -25,14 +23,14 @@ pub fn client_of(members: &[&Member]) -> Client {
     })
 }
 
-pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
+pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_TIMEOUT, future)
         .await
         .expect("a result before the timeout")
 }
 
 /// Returns the new revision.
-pub async fn put(client: &Client, key: &str, value: &str) -> i64 {
+pub(crate) async fn put(client: &Client, key: &str, value: &str) -> i64 {
     let request = pb::PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
@@ -41,7 +39,7 @@ pub async fn put(client: &Client, key: &str, value: &str) -> i64 {
     client.put(&request).await.unwrap().header.unwrap().revision
 }
 
-pub async fn compact(client: &Client, revision: i64) {
+pub(crate) async fn compact(client: &Client, revision: i64) {
     client.compact(&pb::CompactionRequest { revision, physical: true }).await.unwrap();
 }
 
@@ -52,12 +50,12 @@ fn read(key: &'static str) -> pb::RangeRequest {
     }
 }
 
-pub async fn responder(client: &Client) -> bytes::Bytes {
+pub(crate) async fn responder(client: &Client) -> bytes::Bytes {
     client.range(&read("name")).await.unwrap().kvs.remove(0).value
 }
 
 /// The key `name` is `first` or `second`, at revision 2.
-pub async fn two_members(dir: &Path) -> [Member; 2] {
+pub(crate) async fn two_members(dir: &Path) -> [Member; 2] {
     let members = [0, 1].map(|index| named_spec(dir, index).start());
     for (member, name) in members.iter().zip(["first", "second"]) {
         put(&client_of(&[member]), "name", name).await;

@@ -5,8 +5,7 @@ use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
 use futures_util::StreamExt as _;
-use http2::client::Client;
-use http2::{MessageReceiver, MessageSender};
+use http2::{Client, MessageReceiver, MessageSender};
 use prost::Message;
 use testkit::cluster::{PUT, RANGE};
 use testkit::member::{Member, MemberSpec};
@@ -66,7 +65,7 @@ async fn fill_and_evict(client: &Client, data: &Path) {
 }
 
 fn evict(data: &Path) {
-    let database = world::os::OsDisk::default().open(&data.join("member/snap/db"), OpenMode::Read);
+    let database = world::OsDisk::default().open(&data.join("member/snap/db"), OpenMode::Read);
     database.unwrap().evict();
 }
 

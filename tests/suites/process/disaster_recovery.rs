@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
-use etcdutl::log;
-use etcdutl::restore::{Restore, Until, restore};
+use etcdutl::{Restore, Until, restore};
 
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_spec};
 use testkit::member::MemberSpec;
@@ -122,7 +121,7 @@ async fn a_database_copy_restores_a_lost_cluster() {
     }
     let copy = dir.path().join("copy.db");
     fs::copy(cluster.specs[0].data.join("member/snap/db"), &copy).unwrap();
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
     let url = |index: usize| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port);
     let initial: Vec<String> = (0..3).map(|index| format!("m{index}={}", url(index))).collect();
     for index in [0, 1] {
@@ -132,7 +131,7 @@ async fn a_database_copy_restores_a_lost_cluster() {
         restore(
             &disk,
             &restore_options(&copy, data, index, &initial.join(","), url(index)),
-            log::nowhere,
+            etcdutl::log_nowhere,
         )
         .unwrap();
     }
@@ -171,12 +170,12 @@ async fn an_empty_member_does_not_take_a_restored_cluster_for_a_new_one() {
     let copy = dir.path().join("copy.db");
     fs::copy(cluster.specs[0].data.join("member/snap/db"), &copy).unwrap();
     cluster.specs.iter().for_each(|spec| fs::remove_dir_all(&spec.data).unwrap());
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
     let urls = [0, 1, 2].map(|index| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port));
     let initial = [0, 1, 2].map(|index| format!("m{index}={}", urls[index])).join(",");
     for index in [1, 2] {
         let options = restore_options(&copy, &cluster.specs[index].data, index, &initial, urls[index].clone());
-        restore(&disk, &options, log::nowhere).unwrap();
+        restore(&disk, &options, etcdutl::log_nowhere).unwrap();
         cluster.restart(index);
     }
     cluster.put(1, "other", "new").await;
@@ -218,8 +217,8 @@ async fn a_restored_member_refuses_its_old_wal_directory() {
         fs::remove_dir_all(&data).unwrap();
         let mut options = restore_options(&copy, &data, 0, &format!("default={url}"), url);
         options.name = "default".to_owned();
-        let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-        restore(&disk, &options, log::nowhere).unwrap();
+        let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+        restore(&disk, &options, etcdutl::log_nowhere).unwrap();
         // The flag is still there at the first start, and returns after the member has run without it.
         for _ in 0..2 {
             fs::remove_file(&cluster.specs[0].log).unwrap();

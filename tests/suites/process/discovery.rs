@@ -174,6 +174,6 @@ async fn needs_mount_a_name_with_a_trailing_dot_is_found_in_the_hosts_file() {
         return;
     }
     dns::serve("127.0.0.1:53", |_, _| (dns::NXDOMAIN, Vec::new()));
-    let found = dial::net::resolve("m0.quorate.test.", 2380).await.expect("an address");
+    let found = dial::resolve("m0.quorate.test.", 2380).await.expect("an address");
     assert_eq!(found, [([127, 0, 0, 7], 2380).into()]);
 }

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
-use http2::Code;
-use http2::client::Client;
+use http2::{Client, Code};
 
 use testkit::member::MemberSpec;
 use testkit::ports::free_port;
@@ -37,7 +36,7 @@ async fn get(client: &Client, key: &str) -> Option<Bytes> {
 }
 
 /// Returns a spec whose failpoints are set over HTTP, and the address of that endpoint.
-pub fn with_failpoints(dir: &Path) -> (MemberSpec, String) {
+pub(crate) fn with_failpoints(dir: &Path) -> (MemberSpec, String) {
     let mut spec = MemberSpec::new(dir);
     let address = format!("127.0.0.1:{}", free_port());
     spec.environment = vec![("GOFAIL_HTTP".into(), address.clone())];
@@ -222,10 +221,10 @@ async fn a_panic_aborts_the_process() {
 }
 
 /// A tmpfs of limited size, unmounted on drop.
-pub struct Mount(pub PathBuf);
+pub(crate) struct Mount(pub PathBuf);
 
 impl Mount {
-    pub fn new(path: PathBuf, size: &str) -> Mount {
+    pub(crate) fn new(path: PathBuf, size: &str) -> Mount {
         std::fs::create_dir_all(&path).expect("a directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(&path);

@@ -248,9 +248,9 @@ async fn every_acknowledged_write_survives() {
     let seed = std::env::var("QUORATE_SEED")
         .ok()
         .and_then(|n| n.parse().ok())
-        .unwrap_or_else(|| world::os::SplitMix::from_os().next_u64());
+        .unwrap_or_else(|| world::SplitMix::from_os().next_u64());
     println!("QUORATE_SEED={seed}");
-    let mut rng = world::os::SplitMix(seed);
+    let mut rng = world::SplitMix(seed);
     let mut head = 1;
     let mut member = spec.start();
     for round in 0..kills {

@@ -13,10 +13,10 @@ use testkit::requests::gofail;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 /// Long enough for a few requests. A slower test still passes, but checks less.
-pub const BRIEFLY: &str = "1*sleep(1500)";
+pub(crate) const BRIEFLY: &str = "1*sleep(1500)";
 
 /// A cluster of three members, with a follower that can be made to lag.
-pub struct Lagging {
+pub(crate) struct Lagging {
     pub cluster: Cluster,
     pub leader: usize,
     pub follower: usize,
@@ -24,7 +24,7 @@ pub struct Lagging {
 }
 
 impl Lagging {
-    pub async fn start(dir: &Path, flags: &[&str]) -> Lagging {
+    pub(crate) async fn start(dir: &Path, flags: &[&str]) -> Lagging {
         let mut cluster = unstarted(dir, 3);
         let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
         for (spec, address) in cluster.specs.iter_mut().zip(&addresses) {
@@ -45,12 +45,12 @@ impl Lagging {
     }
 
     /// Delays the follower's apply of the next membership change, and so of every entry after it.
-    pub fn delay_next_change(&self, terms: &str) {
+    pub(crate) fn delay_next_change(&self, terms: &str) {
         gofail(&self.failpoints, "PUT", "/beforeApplyOneConfChange", terms);
     }
 
     /// Returns the learner's ID while the follower does not know it yet.
-    pub async fn lag_behind_new_learner(&self, terms: &str) -> u64 {
+    pub(crate) async fn lag_behind_new_learner(&self, terms: &str) -> u64 {
         self.delay_next_change(terms);
         let added: pb::MemberAddResponse =
             self.cluster.call(self.leader, MEMBER_ADD, &add_request(free_port(), true)).await;

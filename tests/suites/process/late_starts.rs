@@ -5,8 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use etcdutl::log;
-use etcdutl::restore::restore;
+use etcdutl::restore;
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
 use testkit::requests::http;
@@ -16,7 +15,7 @@ use crate::auto_join::{configured, wait_for_line, wait_for_voters};
 use crate::disaster_recovery::restore_options;
 
 fn disk() -> world::DynDisk {
-    std::sync::Arc::new(world::os::OsDisk::default())
+    std::sync::Arc::new(world::OsDisk::default())
 }
 
 async fn database_with_key(dir: &Path) -> PathBuf {
@@ -77,7 +76,7 @@ async fn a_member_that_was_restored_without_flags_restarts_after_a_disk_snapshot
         url.to_owned(),
     );
     options.name = "default".to_owned();
-    restore(&disk(), &options, log::nowhere).unwrap();
+    restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
     let snap_dir = cluster.specs[0].data.join("member/snap");
     for _ in 0..2 {
         cluster.restart(0);
@@ -168,7 +167,7 @@ async fn a_late_member_of_a_restored_cluster_receives_its_keys() {
     let initial = [0, 1, 2].map(|index| format!("m{index}={}", urls[index])).join(",");
     for index in [0, 1] {
         let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
-        restore(&disk(), &options, log::nowhere).unwrap();
+        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
     }
     start_first_two(&mut cluster).await;
     assert_third_is_refused(&cluster, EXISTING);
@@ -193,7 +192,7 @@ async fn a_snapshot_replaces_the_data_of_a_member_that_has_missed_a_restore() {
     for index in [0, 1] {
         fs::remove_dir_all(&cluster.specs[index].data).unwrap();
         let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
-        restore(&disk(), &options, log::nowhere).unwrap();
+        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
         cluster.restart(index);
     }
     for _ in 0..120 {
@@ -227,7 +226,7 @@ async fn a_member_that_alone_was_restored_is_refused_until_all_are() {
     let restore_member = |cluster: &Cluster, index: usize| {
         fs::remove_dir_all(&cluster.specs[index].data).unwrap();
         let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
-        restore(&disk(), &options, log::nowhere).unwrap();
+        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
     };
     restore_member(&cluster, 2);
     // A campaign raises its term, which is no confirmation.

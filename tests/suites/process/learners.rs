@@ -85,7 +85,7 @@ async fn a_member_update_entry_keeps_the_learner_flag() {
     };
     let _: pb::MemberUpdateResponse = cluster.call(follower, "/etcdserverpb.Cluster/MemberUpdate", &request).await;
     cluster.members[follower].take().unwrap().terminate();
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
     let read = wal::read(&disk, &cluster.specs[follower].data.join("member/wal"), &Default::default()).unwrap();
     let mut texts = read.entries.iter().map(|entry| String::from_utf8_lossy(entry.data()));
     assert!(texts.any(|text| text.contains(&request.peer_ur_ls[0]) && text.contains(r#""isLearner":true"#)));

@@ -8,8 +8,7 @@ use api::pb::v3electionpb::{
 };
 use api::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use bytes::Bytes;
-use http2::client::Client;
-use http2::{Encoded, Metadata};
+use http2::{Client, Encoded, Metadata};
 use prost::Message;
 
 use testkit::member::MemberSpec;

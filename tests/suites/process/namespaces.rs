@@ -9,7 +9,7 @@ const INSIDE: &str = "QUORATE_TEST_INSIDE";
 
 /// Returns true inside the namespaces, where the caller should run its test. Outside, reruns the calling test inside,
 /// asserts that it passed, and returns false.
-pub fn enter(hosts: &str, resolver: &str) -> bool {
+pub(crate) fn enter(hosts: &str, resolver: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }

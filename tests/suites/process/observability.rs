@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
-use http2::client::Client;
-use http2::{Encoded, Metadata};
+use http2::{Client, Encoded, Metadata};
 use prost::Message;
 
 use testkit::member::MemberSpec;

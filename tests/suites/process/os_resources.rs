@@ -13,7 +13,7 @@ async fn sharing_a_port_requires_socket_reuse_port() {
     let dir = tempfile::tempdir().expect("a directory");
     let spec = MemberSpec::new(dir.path());
     let address = format!("127.0.0.1:{}", spec.client_port);
-    let _other = net::accept::Listener::tcp(&address, true, &[]).expect("the port is free");
+    let _other = net::Listener::tcp(&address, true, &[]).expect("the port is free");
     let refused = spec.spawn().wait_for_exit(WAIT_TIMEOUT);
     assert!(!refused.success(), "the port is taken");
     let member = spec.with(&["--socket-reuse-port"]).spawn();

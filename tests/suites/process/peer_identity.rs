@@ -15,41 +15,41 @@ use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
-pub const JOIN: &str = "POST /members/join";
-pub const CAMPAIGN: &str = "is starting a new election";
+pub(crate) const JOIN: &str = "POST /members/join";
+pub(crate) const CAMPAIGN: &str = "is starting a new election";
 
 /// Sends HTTP requests to a port, with the headers of a peer.
 #[derive(Clone)]
-pub struct Caller {
+pub(crate) struct Caller {
     port: u16,
     headers: String,
 }
 
-pub struct Response {
+pub(crate) struct Response {
     head: String,
     pub status: u16,
     pub body: Vec<u8>,
 }
 
 impl Caller {
-    pub fn new(port: u16) -> Caller {
+    pub(crate) fn new(port: u16) -> Caller {
         let headers = "Host: localhost\r\nX-Server-Version: 3.7.0\r\nX-Min-Cluster-Version: 3.0.0\r\n".to_owned();
         Caller { port, headers }
     }
 
     /// Calls a member's peer port, and names that member's cluster.
-    pub async fn of(cluster: &Cluster, index: usize) -> Caller {
+    pub(crate) async fn of(cluster: &Cluster, index: usize) -> Caller {
         let id = cluster.status(index).await.header.unwrap().cluster_id;
         Caller::new(cluster.specs[index].peer_port).with("X-Etcd-Cluster-ID", &format!("{id:x}"))
     }
 
-    pub fn with(&self, name: &str, value: &str) -> Caller {
+    pub(crate) fn with(&self, name: &str, value: &str) -> Caller {
         let headers = format!("{}{name}: {value}\r\n", self.headers);
         Caller { port: self.port, headers }
     }
 
     /// `route` is a method and a path.
-    pub async fn send(&self, route: &str, body: &[u8]) -> Response {
+    pub(crate) async fn send(&self, route: &str, body: &[u8]) -> Response {
         let connect = async || tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await;
         let mut stream = until(connect, String::new).await;
         let head = format!("{route} HTTP/1.0\r\n{}Content-Length: {}\r\n\r\n", self.headers, body.len());
@@ -66,7 +66,7 @@ impl Caller {
         Response { head, status, body }
     }
 
-    pub async fn assert_refused(&self, route: &str, body: &[u8], reason: &str) {
+    pub(crate) async fn assert_refused(&self, route: &str, body: &[u8], reason: &str) {
         let response = self.send(route, body).await;
         let text = String::from_utf8_lossy(&response.body);
         assert!(
@@ -86,20 +86,20 @@ impl Response {
     }
 }
 
-pub fn add_request(port: u16, is_learner: bool) -> pb::MemberAddRequest {
+pub(crate) fn add_request(port: u16, is_learner: bool) -> pb::MemberAddRequest {
     pb::MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{port}")],
         is_learner,
     }
 }
 
-pub async fn add_learner(cluster: &Cluster, port: u16) -> u64 {
+pub(crate) async fn add_learner(cluster: &Cluster, port: u16) -> u64 {
     let added: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add_request(port, true)).await;
     added.member.unwrap().id
 }
 
 /// The members of a new cluster. None is running yet.
-pub fn unstarted(dir: &Path, count: usize) -> Cluster {
+pub(crate) fn unstarted(dir: &Path, count: usize) -> Cluster {
     let mut specs: Vec<MemberSpec> = (0..count).map(|index| named_spec(dir, index)).collect();
     let entry = |(index, spec): (usize, &MemberSpec)| format!("m{index}=http://127.0.0.1:{}", spec.peer_port);
     let initial = specs.iter().enumerate().map(entry).collect::<Vec<_>>().join(",");
@@ -157,7 +157,7 @@ async fn a_removed_member_opens_no_stream_and_sends_no_snapshot() {
 }
 
 #[derive(Message)]
-pub struct JoinRequest {
+pub(crate) struct JoinRequest {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(string, tag = "2")]
@@ -168,7 +168,7 @@ pub struct JoinRequest {
     has_checked_cluster: bool,
 }
 
-pub fn trial(name: &str, port: u16) -> JoinRequest {
+pub(crate) fn trial(name: &str, port: u16) -> JoinRequest {
     JoinRequest {
         name: name.to_owned(),
         peer_url: format!("http://127.0.0.1:{port}"),

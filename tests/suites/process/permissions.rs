@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::watch_request::RequestUnion;
-use http2::client::Client;
-use http2::{Encoded, MessageReceiver, MessageSender, Metadata};
+use http2::{Client, Encoded, MessageReceiver, MessageSender, Metadata};
 use prost::Message;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use serde_json::{Value, json};

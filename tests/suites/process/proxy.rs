@@ -9,8 +9,7 @@ use std::time::Instant;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::watch_request::RequestUnion;
 use bytes::Bytes;
-use http2::client::Client;
-use http2::{Encoded, MessageReceiver, MessageSender, Metadata};
+use http2::{Client, Encoded, MessageReceiver, MessageSender, Metadata};
 use prost::Message;
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
@@ -62,13 +61,13 @@ async fn get(client: &Client, key: &'static str, serializable: bool) -> Vec<(Byt
 }
 
 /// The value of a metric without labels.
-pub fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
+pub(crate) fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
     let text = http(endpoint, &format!("GET {path} HTTP/1.1"))?;
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-pub async fn wait_for_watchers(member: &Member, count: f64) {
+pub(crate) async fn wait_for_watchers(member: &Member, count: f64) {
     let check = async || match metric(&member.endpoint, "/metrics", "etcd_debugging_mvcc_watcher_total") {
         found if found == Some(count) => Ok(()),
         found => Err(format!("the member has {found:?} watchers, not {count}")),

@@ -17,7 +17,7 @@ const LEASE: i64 = 7;
 /// A request's name, and whether it has succeeded.
 type Attempt = LocalBoxFuture<'static, (&'static str, bool)>;
 
-fn grpc(client: &http2::client::Client, path: &'static str, request: impl Message + 'static) -> Attempt {
+fn grpc(client: &http2::Client, path: &'static str, request: impl Message + 'static) -> Attempt {
     let client = client.clone();
     async move { (path, send(&client, "", path, &request).await.is_ok()) }.boxed_local()
 }

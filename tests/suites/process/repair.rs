@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::pb::etcdserverpb as pb;
-use etcdutl::log;
-use etcdutl::recover::Recover;
+use etcdutl::Recover;
 use pb::compare::{CompareTarget, TargetUnion};
 
 use testkit::cluster::{Cluster, PUT, RANGE};
@@ -17,14 +16,14 @@ use testkit::requests::{http, http_post};
 use testkit::wait::{ensure, until, wait_for_log};
 
 const DATA_LOSS: &str = "Code(15)";
-pub const REPAIRED: &str = "repaired this member's database";
+pub(crate) const REPAIRED: &str = "repaired this member's database";
 
 fn database(spec: &MemberSpec) -> PathBuf {
     spec.data.join("member/snap/db")
 }
 
 /// Changes `replicas=3` to `replicas=7` in the database file, once it is there.
-pub async fn damage(spec: &MemberSpec) {
+pub(crate) async fn damage(spec: &MemberSpec) {
     let find = async || {
         let bytes = fs::read(database(spec)).unwrap_or_default();
         let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"replicas=3")).collect();
@@ -36,19 +35,19 @@ pub async fn damage(spec: &MemberSpec) {
 }
 
 /// A value that is larger than a page.
-pub fn setting() -> String {
+pub(crate) fn setting() -> String {
     format!("{}replicas=3", " ".repeat(9000))
 }
 
 /// Commits the database. A defragmentation would commit several times.
-pub async fn commit_once(cluster: &Cluster, index: usize) {
+pub(crate) async fn commit_once(cluster: &Cluster, index: usize) {
     let _: pb::HashResponse = cluster
         .call(index, "/etcdserverpb.Maintenance/Hash", &pb::HashRequest::default())
         .await;
 }
 
 /// Writes the setting, and waits until every member reads it from its file.
-pub async fn write_setting(cluster: &Cluster) {
+pub(crate) async fn write_setting(cluster: &Cluster) {
     let first = cluster.running()[0];
     cluster.put(first, "setting", &setting()).await;
     // If only the last commit had the value, a lone member would salvage it at startup, and not be quarantined.
@@ -64,11 +63,11 @@ pub async fn write_setting(cluster: &Cluster) {
     }
 }
 
-pub fn stop(cluster: &mut Cluster, index: usize) {
+pub(crate) fn stop(cluster: &mut Cluster, index: usize) {
     cluster.members[index].take().unwrap().terminate();
 }
 
-pub async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, String> {
+pub(crate) async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, String> {
     let request = pb::RangeRequest {
         key: "setting".into(),
         serializable: true,
@@ -78,13 +77,13 @@ pub async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, Strin
     Ok(response.kvs[0].value == setting())
 }
 
-pub async fn wait_for_metric(cluster: &Cluster, index: usize, line: &str) {
+pub(crate) async fn wait_for_metric(cluster: &Cluster, index: usize, line: &str) {
     let address = format!("127.0.0.1:{}", cluster.specs[index].client_port);
     let has_line = async || ensure(http(&address, "GET /metrics HTTP/1.1").unwrap_or_default().contains(line), line);
     until(has_line, || cluster.log(index)).await;
 }
 
-pub async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
+pub(crate) async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
     wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
 }
 
@@ -349,7 +348,7 @@ async fn a_caller_that_only_names_a_member_gets_no_copy_and_promotes_no_learner(
     }
 }
 
-pub fn lone_member(dir: &Path) -> Cluster {
+pub(crate) fn lone_member(dir: &Path) -> Cluster {
     let spec = MemberSpec::new(dir);
     Cluster {
         members: vec![Some(spec.start())],
@@ -470,7 +469,7 @@ async fn the_offline_tools_do_not_hide_damage() {
     let mut cluster = lone_member(dir.path());
     write_setting(&cluster).await;
     stop(&mut cluster, 0);
-    let (data, disk): (_, world::DynDisk) = (&cluster.specs[0].data, Arc::new(world::os::OsDisk::default()));
+    let (data, disk): (_, world::DynDisk) = (&cluster.specs[0].data, Arc::new(world::OsDisk::default()));
     let recover = Recover {
         data_dir: data.clone(),
         compare: Vec::new(),
@@ -478,14 +477,14 @@ async fn the_offline_tools_do_not_hide_damage() {
         bump_revision: 1,
     };
     // With its WAL, a recovery would not need the database.
-    let without_wal = etcdutl::recover::Options {
+    let without_wal = etcdutl::RecoverOptions {
         wal_dir: Some(dir.path().to_owned()),
         ..Default::default()
     };
     let failures = || {
-        let recovered = etcdutl::recover::recover_with(&disk, &recover, &without_wal, log::nowhere).map(drop);
-        let migrated = etcdutl::migrate::migrate(&disk, data, "3.6", true, log::nowhere);
-        let results = [recovered, migrated, etcdutl::defrag::defrag(&disk, data, log::nowhere)];
+        let recovered = etcdutl::recover(&disk, &recover, &without_wal, etcdutl::log_nowhere).map(drop);
+        let migrated = etcdutl::migrate(&disk, data, "3.6", true, etcdutl::log_nowhere);
+        let results = [recovered, migrated, etcdutl::defrag(&disk, data, etcdutl::log_nowhere)];
         results.map(|result| format!("{result:?}").contains("does not match its checksum"))
     };
     damage(&cluster.specs[0]).await;
@@ -494,7 +493,7 @@ async fn the_offline_tools_do_not_hide_damage() {
     assert_eq!(fs::read(data.join("member/checksums")).unwrap(), checksums);
     fs::rename(data.join("member"), dir.path().join("volume")).unwrap();
     std::os::unix::fs::symlink(dir.path().join("volume"), data.join("member")).unwrap();
-    let restore = etcdutl::restore::Restore {
+    let restore = etcdutl::Restore {
         snapshot: database(&cluster.specs[0]),
         until: Default::default(),
         name: "default".to_owned(),
@@ -507,7 +506,7 @@ async fn the_offline_tools_do_not_hide_damage() {
         bump_revision: 0,
         mark_compacted: false,
     };
-    let refusal = etcdutl::restore::restore(&disk, &restore, log::nowhere).map(drop).unwrap_err();
+    let refusal = etcdutl::restore(&disk, &restore, etcdutl::log_nowhere).map(drop).unwrap_err();
     assert!(refusal.text.contains("does not match its checksum"), "{refusal}");
     let intact = fs::read(database(&cluster.specs[0])).unwrap();
     let mut renamed = intact.clone();
@@ -515,7 +514,7 @@ async fn the_offline_tools_do_not_hide_damage() {
         .filter(|at| intact[*at..].starts_with(b"key"))
         .for_each(|at| renamed[at + 2] = b'x');
     fs::write(database(&cluster.specs[0]), renamed).unwrap();
-    let refusal = etcdutl::defrag::defrag(&disk, data, log::nowhere).unwrap_err();
+    let refusal = etcdutl::defrag(&disk, data, etcdutl::log_nowhere).unwrap_err();
     assert!(refusal.text.contains("is damaged"), "{refusal}");
     fs::write(database(&cluster.specs[0]), intact).unwrap();
     fs::remove_file(data.join("member/checksums")).unwrap();
@@ -563,10 +562,10 @@ async fn needs_mount_a_database_on_its_own_file_system_is_set_aside_there() {
     assert!(snap_dir.join("damaged/db").exists());
 }
 
-pub const WAL_REPAIRED: &str = "repaired this member's WAL";
+pub(crate) const WAL_REPAIRED: &str = "repaired this member's WAL";
 
 /// Changes one byte of `text` in the first WAL segment, which must hold it.
-pub fn damage_wal(spec: &MemberSpec, text: &str) {
+pub(crate) fn damage_wal(spec: &MemberSpec, text: &str) {
     let segment = spec.data.join("member/wal/0000000000000000-0000000000000000.wal");
     let bytes = fs::read(&segment).unwrap();
     let at = (0..bytes.len()).find(|at| bytes[*at..].starts_with(text.as_bytes())).unwrap();

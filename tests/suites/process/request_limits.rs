@@ -171,7 +171,7 @@ async fn malformed_input_does_not_crash_the_member() {
     let member = MemberSpec::new(dir.path()).start();
     let endpoint = member.endpoint.clone();
     let sent = tokio::task::spawn_blocking(move || {
-        let mut rng = world::os::SplitMix(7);
+        let mut rng = world::SplitMix(7);
         for round in 0..300u64 {
             let mut stream = std::net::TcpStream::connect(&endpoint).expect("the member accepts connections");
             stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");

@@ -3,18 +3,17 @@
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
-use http2::client::Client;
-use http2::{Encoded, Metadata, Status};
+use http2::{Client, Encoded, Metadata, Status};
 use prost::Message;
 
 use testkit::requests::http;
 
-pub const TXN: &str = "/etcdserverpb.KV/Txn";
-pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
-pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-pub const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
+pub(crate) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(crate) const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 
-pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> pb::PutRequest {
+pub(crate) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> pb::PutRequest {
     pb::PutRequest {
         key: Bytes::copy_from_slice(key.as_ref()),
         value: Bytes::copy_from_slice(value.as_ref()),
@@ -22,7 +21,7 @@ pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> pb::PutRequest {
     }
 }
 
-pub fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
+pub(crate) fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest {
         key: key.to_owned().into(),
         range_end: range_end.to_owned().into(),
@@ -31,7 +30,7 @@ pub fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
 }
 
 /// A transaction whose comparison is false, so that it runs `failure`.
-pub fn txn_with_false_compare(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
+pub(crate) fn txn_with_false_compare(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     let ops = |ops: Vec<Op>| ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
     pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -45,7 +44,12 @@ pub fn txn_with_false_compare(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequ
 }
 
 /// Makes a unary call, with `token` unless it is empty.
-pub async fn send(client: &Client, token: &str, path: &'static str, request: &impl Message) -> Result<Bytes, Status> {
+pub(crate) async fn send(
+    client: &Client,
+    token: &str,
+    path: &'static str,
+    request: &impl Message,
+) -> Result<Bytes, Status> {
     let mut metadata = Metadata::new();
     if !token.is_empty() {
         metadata.push("token", token.to_owned());
@@ -57,7 +61,7 @@ pub async fn send(client: &Client, token: &str, path: &'static str, request: &im
 }
 
 /// The value of a series, named with its labels.
-pub fn metric(endpoint: &str, series: &str) -> Option<u64> {
+pub(crate) fn metric(endpoint: &str, series: &str) -> Option<u64> {
     let body = http(endpoint, "GET /metrics HTTP/1.0")?;
     let value = body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '))?;
     value.parse::<f64>().ok().map(|value| value as u64)

@@ -109,7 +109,7 @@ async fn members_that_were_killed_before_their_first_entry_start_again() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::start(dir.path(), None);
     cluster.leader().await;
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
     for index in 0..3 {
         cluster.kill(index);
         let member = cluster.specs[index].data.join("member");
@@ -117,7 +117,7 @@ async fn members_that_were_killed_before_their_first_entry_start_again() {
         std::fs::remove_dir_all(&member).unwrap();
         std::fs::create_dir_all(member.join("snap")).unwrap();
         std::fs::write(member.join("unconfirmed"), "").unwrap();
-        wal::Wal::create(&disk, &member.join("wal"), &metadata.unwrap())
+        wal::Wal::create(&disk, &member.join("wal"), &metadata.unwrap(), wal::Options::default())
             .unwrap()
             .close()
             .unwrap();

@@ -90,14 +90,14 @@ async fn a_snapshot_in_place_of_the_database_gets_the_later_writes_from_the_wal(
 
     let data = cluster.specs[0].data.clone();
     fs::write(data.join("member/snap/db"), snapshot).unwrap();
-    let request = etcdutl::recover::Recover {
+    let request = etcdutl::Recover {
         data_dir: data,
         compare: Vec::new(),
         output_dir: None,
         bump_revision: 1000,
     };
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-    let advice = etcdutl::recover::recover(&disk, &request, etcdutl::log::nowhere)
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    let advice = etcdutl::recover(&disk, &request, &Default::default(), etcdutl::log_nowhere)
         .unwrap_err()
         .to_stderr(true);
     assert!(advice.contains("Start the members with these directories as usual"), "{advice}");

@@ -6,10 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use api::pb::etcdserverpb as pb;
-use etcdutl::recover::{Options, Recover, recover_with};
+use etcdutl::{Recover, RecoverOptions, recover};
 use serde_json::Value;
-use world::DynDisk;
-use world::os::OsDisk;
+use world::{DynDisk, OsDisk};
 
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags};
 use testkit::wait::WAIT_TIMEOUT;
@@ -39,11 +38,11 @@ fn run_recover(cluster: &Cluster, index: usize, others: &[usize]) -> Result<Stri
     };
     let disk: DynDisk = std::sync::Arc::new(OsDisk::default());
     let mut arguments = cluster.specs[index].arguments.iter().flatten();
-    let options = Options {
+    let options = RecoverOptions {
         wal_dir: arguments.find_map(|flag| flag.strip_prefix("--wal-dir=")).map(Into::into),
-        ..Options::default()
+        ..RecoverOptions::default()
     };
-    recover_with(&disk, &request, &options, etcdutl::log::nowhere)
+    recover(&disk, &request, &options, etcdutl::log_nowhere)
 }
 
 /// Runs `etcdutl recover`, and the commands that put its result in place.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
-use http2::client::Client;
+use http2::Client;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -19,7 +19,7 @@ use testkit::wait::wait_for_log;
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 /// A CA that has issued the certificates `server` and `alice`.
-pub fn test_ca() -> TestCa {
+pub(crate) fn test_ca() -> TestCa {
     let ca = TestCa::new();
     ca.issue("server", &["localhost", "127.0.0.1"], ServerAuth, 1);
     ca.issue("alice", &["alice.example"], ClientAuth, 0xab);
@@ -36,14 +36,14 @@ fn https_spec(dir: &std::path::Path, ca: &TestCa) -> MemberSpec {
 }
 
 /// A spec that also requires client certificates.
-pub fn mtls_spec(dir: &std::path::Path, ca: &TestCa) -> MemberSpec {
+pub(crate) fn mtls_spec(dir: &std::path::Path, ca: &TestCa) -> MemberSpec {
     let mut spec = https_spec(dir, ca);
     spec.extra.push(format!("--trusted-ca-file={}", ca.path("ca.pem")));
     spec.extra.push("--client-cert-auth".into());
     spec
 }
 
-pub async fn handshake(
+pub(crate) async fn handshake(
     endpoint: &str,
     mut config: ClientConfig,
     protocol: &str,
@@ -54,7 +54,7 @@ pub async fn handshake(
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await
 }
 
-pub async fn grpc(endpoint: &str, config: ClientConfig) -> std::io::Result<Client> {
+pub(crate) async fn grpc(endpoint: &str, config: ClientConfig) -> std::io::Result<Client> {
     Ok(connect_over(endpoint, handshake(endpoint, config, "h2").await?))
 }
 
@@ -68,7 +68,7 @@ async fn put(client: &Client) -> Result<pb::PutResponse, http2::Status> {
 }
 
 /// Writes over gRPC. Returns `false` if the connection or the call is rejected.
-pub async fn put_by_grpc(endpoint: &str, config: ClientConfig) -> bool {
+pub(crate) async fn put_by_grpc(endpoint: &str, config: ClientConfig) -> bool {
     match grpc(endpoint, config).await {
         // With TLS 1.3, a client learns of a rejection only after its side of the handshake is complete.
         Ok(client) => put(&client).await.is_ok(),
@@ -82,7 +82,7 @@ async fn put_by_gateway(endpoint: &str, config: ClientConfig) -> Option<String> 
 }
 
 /// Like [`put_by_gateway`], but returns the response whatever its status.
-pub async fn post(endpoint: &str, config: ClientConfig) -> Option<String> {
+pub(crate) async fn post(endpoint: &str, config: ClientConfig) -> Option<String> {
     let mut stream = handshake(endpoint, config, "http/1.1").await.ok()?;
     let body = r#"{"key":"Zm9v","value":"YmFy"}"#;
     let request = format!(
@@ -108,7 +108,7 @@ async fn wait_for_rejection(member: &Member, count: usize) -> String {
 }
 
 /// Starts a member, and checks that alice can write the key `k`.
-pub async fn start(spec: &MemberSpec, ca: &TestCa) -> Member {
+pub(crate) async fn start(spec: &MemberSpec, ca: &TestCa) -> Member {
     let member = spec.spawn();
     wait_for_log(&member, "serving client traffic", 1).await;
     assert!(

@@ -32,7 +32,11 @@ async fn send_handshake<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, lines:
 }
 
 /// Opens a WebSocket on `path`. Each line of `extra_headers` must end in CRLF.
-pub async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: S, path: &str, extra_headers: &str) -> WebSocketStream<S> {
+pub(crate) async fn open<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    path: &str,
+    extra_headers: &str,
+) -> WebSocketStream<S> {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n";
     let (stream, head) =
         send_handshake(stream, &format!("GET {path} HTTP/1.1\r\n{upgrade}{VERSION}{KEY}{extra_headers}")).await;

@@ -9,8 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bolt::label::Label;
-use bolt::{Announcement, Db, UsedPages};
+use bolt::{Announcement, Db, Label, UsedPages};
 use parking_lot::Mutex;
 use world::{DiskFile, DynDisk, OpenMode};
 
@@ -105,7 +104,7 @@ pub(super) fn unlink(disk: &DynDisk, path: &Path) -> io::Result<()> {
 }
 
 impl Journal {
-    pub fn new(disk: &DynDisk, options: &Checksums) -> Journal {
+    pub(crate) fn new(disk: &DynDisk, options: &Checksums) -> Journal {
         Journal {
             disk: disk.clone(),
             options: options.clone(),
@@ -124,7 +123,7 @@ impl Journal {
     }
 
     /// Reads the checksums of the last commit, and changes nothing. Version 2 also has its pages.
-    pub fn load(&mut self, db: &Db, is_read_only: bool) -> Result<(Sums, Option<UsedPages>), Unusable> {
+    pub(crate) fn load(&mut self, db: &Db, is_read_only: bool) -> Result<(Sums, Option<UsedPages>), Unusable> {
         let base = &db.begin_read();
         let unusable = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Unusable::Missing,
@@ -186,7 +185,7 @@ impl Journal {
 
     /// Continues the loaded file after the last commit. It must precede the next commit, which may have the same
     /// fingerprint as one that did not complete.
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         let Some(open) = &self.open else { return };
         let cut_off = || {
             if open.end.len < open.file.len()? {
@@ -217,7 +216,7 @@ impl Journal {
     }
 
     /// Makes the checksums of all commits so far survive a power loss.
-    pub fn make_durable(&mut self) {
+    pub(crate) fn make_durable(&mut self) {
         let synced = self.sync();
         self.note(synced);
     }
@@ -228,7 +227,7 @@ impl Journal {
         self.open = Some(frames);
     }
 
-    pub fn open_for_reading(&self) -> io::Result<Box<dyn DiskFile>> {
+    pub(crate) fn open_for_reading(&self) -> io::Result<Box<dyn DiskFile>> {
         self.disk.open(&self.options.path, OpenMode::Read)
     }
 
@@ -236,7 +235,11 @@ impl Journal {
     ///
     /// # Errors
     /// Not all were passed.
-    pub fn read_outlines(&self, table: &Table, mut visit: impl FnMut(&[(Entry, &[u8])]) -> bool) -> io::Result<()> {
+    pub(crate) fn read_outlines(
+        &self,
+        table: &Table,
+        mut visit: impl FnMut(&[(Entry, &[u8])]) -> bool,
+    ) -> io::Result<()> {
         let open = self.open.as_ref().filter(|open| open.has_outlines).ok_or_else(lacks_revisions)?;
         let (mut reader, mut wanted) = (Reader::new(&*open.file, open.end.len)?, table.entries().peekable());
         while let Some((frame, _)) = reader.next()? {
@@ -249,7 +252,7 @@ impl Journal {
     }
 
     /// Makes the next startup scan the database.
-    pub fn require_scan(&mut self) {
+    pub(crate) fn require_scan(&mut self) {
         self.rewrite = None;
         let disowned = match &mut self.open {
             Some(open) => open.disown_outlines(),
@@ -269,7 +272,7 @@ impl Journal {
     }
 
     /// Cancels a rewrite, and begins no other.
-    pub fn retire(&mut self) {
+    pub(crate) fn retire(&mut self) {
         (self.rewrite, self.is_retired) = (None, true);
     }
 
@@ -306,7 +309,7 @@ impl Journal {
     }
 
     /// Sets the content of the next frame. `added` has each entry with its value.
-    pub fn prepare<'a>(
+    pub(crate) fn prepare<'a>(
         &mut self,
         after: &Sums,
         added: impl IntoIterator<Item = (&'a Entry, &'a [u8])>,
@@ -322,7 +325,7 @@ impl Journal {
 
     /// Writes the next frame. Unless another is prepared, the one after it changes only pages, as in a defragmentation.
     /// Returns the label for the commit.
-    pub fn announce(&mut self, commit: Announcement, is_suspect: bool) -> Label {
+    pub(crate) fn announce(&mut self, commit: Announcement, is_suspect: bool) -> Label {
         let mut frame = std::mem::take(&mut self.next);
         (self.next.consistent_index, self.next.small) = (frame.consistent_index, frame.small);
         frame.fingerprint = commit.fingerprint;
@@ -336,7 +339,7 @@ impl Journal {
     }
 
     /// Call it after each commit. Rewrites a file that is mostly garbage, or whose last write failed.
-    pub fn committed(&mut self, sums: &Sums, db: &Db, policy: RewritePolicy) {
+    pub(crate) fn committed(&mut self, sums: &Sums, db: &Db, policy: RewritePolicy) {
         self.commits_until_retry = self.commits_until_retry.saturating_sub(1);
         // Compactions that follow each other without a gap must not postpone it forever.
         let factor = if policy.is_compacting { 4 } else { 2 };
@@ -360,7 +363,7 @@ impl Journal {
     }
 
     /// Ends a rewrite that has caught up. Without a copier, it first runs a step. Call it only between commits.
-    pub fn continue_rewrite(&mut self, policy: RewritePolicy) {
+    pub(crate) fn continue_rewrite(&mut self, policy: RewritePolicy) {
         let (Some(rewrite), Some(open)) = (&self.rewrite, &self.open) else {
             return;
         };

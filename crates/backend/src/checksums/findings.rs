@@ -18,23 +18,23 @@ struct State {
 }
 
 impl Findings {
-    pub fn first(&self) -> Option<String> {
+    pub(crate) fn first(&self) -> Option<String> {
         self.0.lock().first.clone()
     }
 
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.lock().count
     }
 
-    pub fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.0.lock().is_suspect
     }
 
-    pub fn suspect(&self) {
+    pub(crate) fn suspect(&self) {
         self.0.lock().is_suspect = true;
     }
 
-    pub fn add(&self, problem: impl FnOnce() -> String) {
+    pub(crate) fn add(&self, problem: impl FnOnce() -> String) {
         let mut state = self.0.lock();
         state.first.get_or_insert_with(problem);
         state.count += 1;
@@ -43,7 +43,7 @@ impl Findings {
     }
 
     /// A check that began after `count` findings has passed. It says nothing about a later finding.
-    pub fn disprove(&self, count: u64) -> bool {
+    pub(crate) fn disprove(&self, count: u64) -> bool {
         let mut state = self.0.lock();
         if state.count == count && !state.is_final {
             state.first = None;

@@ -4,7 +4,7 @@ use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bolt::label::Label;
+use bolt::Label;
 use bytes::Buf;
 use prost::Message;
 use world::DiskFile;
@@ -57,7 +57,7 @@ fn encode_runs(runs: impl IntoIterator<Item = Range<u64>>) -> Vec<u64> {
 }
 
 impl Frame {
-    pub fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
         let before = self.outlines.len();
         append_outline(&mut self.outlines);
         let words = entry.position.0.into_iter().chain([entry.record, entry.header]);
@@ -65,28 +65,28 @@ impl Frame {
         self.lengths.extend([entry.len, (self.outlines.len() - before) as u32]);
     }
 
-    pub fn set_deleted(&mut self, deleted: &[Position]) {
+    pub(crate) fn set_deleted(&mut self, deleted: &[Position]) {
         self.deleted = deleted.iter().flat_map(|position| position.0).flat_map(u32::to_le_bytes).collect();
     }
 
-    pub fn set_pages(&mut self, allocated: impl IntoIterator<Item = Range<u64>>, freed: Vec<Range<u64>>) {
+    pub(crate) fn set_pages(&mut self, allocated: impl IntoIterator<Item = Range<u64>>, freed: Vec<Range<u64>>) {
         (self.allocated, self.freed) = (encode_runs(allocated), encode_runs(freed));
     }
 
     /// Takes all that `commit` says about its commit, apart from the revisions.
-    pub fn set_commit(&mut self, commit: &Frame) {
+    pub(crate) fn set_commit(&mut self, commit: &Frame) {
         (self.fingerprint, self.consistent_index, self.small) =
             (commit.fingerprint, commit.consistent_index, commit.small);
         (self.allocated, self.freed) = (commit.allocated.clone(), commit.freed.clone());
     }
 
     /// The size of the added entries.
-    pub fn added_bytes(&self) -> usize {
+    pub(crate) fn added_bytes(&self) -> usize {
         self.added.len() + self.outlines.len()
     }
 
     /// The added entries and their outlines. In version 1, those are empty, and so are the lengths.
-    pub fn added(&self) -> impl Iterator<Item = (Entry, &[u8])> {
+    pub(crate) fn added(&self) -> impl Iterator<Item = (Entry, &[u8])> {
         let (mut lengths, mut outlines) = (self.lengths.iter().copied(), &self.outlines[..]);
         self.added.chunks_exact(ENTRY_BYTES).map(move |mut bytes| {
             let entry = Entry {
@@ -102,13 +102,13 @@ impl Frame {
         })
     }
 
-    pub fn deleted(&self) -> impl Iterator<Item = Position> {
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = Position> {
         self.deleted
             .chunks_exact(POSITION_BYTES)
             .map(|mut bytes| decode_position(&mut bytes))
     }
 
-    pub fn change_pages(&self, used: &mut bolt::UsedPages) {
+    pub(crate) fn change_pages(&self, used: &mut bolt::UsedPages) {
         for (runs, is_used) in [(&self.freed, false), (&self.allocated, true)] {
             runs.chunks_exact(2)
                 .for_each(|run| used.set(run[0]..run[0].saturating_add(run[1]), is_used));
@@ -126,13 +126,13 @@ pub(super) struct End {
 
 impl End {
     /// Before the first frame.
-    pub const START: End = End {
+    pub(crate) const START: End = End {
         len: HEADER.len() as u64,
         crc: 0,
     };
 
     /// Identifies the file's whole content up to this place, for the meta page of a commit.
-    pub fn label(self) -> Label {
+    pub(crate) fn label(self) -> Label {
         let mut label = Label::default();
         label[..4].copy_from_slice(LABEL_PREFIX);
         label[4..12].copy_from_slice(&self.len.to_le_bytes());
@@ -151,7 +151,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub fn add(&mut self, frame: &Frame) {
+    pub(crate) fn add(&mut self, frame: &Frame) {
         self.entries += (frame.added.len() / ENTRY_BYTES) as u64;
         // The numbers are varints, which take about this much.
         self.entry_bytes += (frame.added_bytes() + 2 * frame.lengths.len()) as u64;
@@ -159,7 +159,7 @@ impl Tally {
     }
 
     /// The length of the file with only this many of its entries.
-    pub fn len_with(&self, entries: usize) -> u64 {
+    pub(crate) fn len_with(&self, entries: usize) -> u64 {
         self.page_bytes + entries as u64 * self.entry_bytes.div_ceil(self.entries.max(1))
     }
 }
@@ -177,7 +177,7 @@ pub(super) struct Frames {
 
 impl Frames {
     /// Writes the header to an empty file.
-    pub fn create(file: Box<dyn DiskFile>, has_outlines: bool) -> io::Result<Frames> {
+    pub(crate) fn create(file: Box<dyn DiskFile>, has_outlines: bool) -> io::Result<Frames> {
         file.write_at(if has_outlines { HEADER } else { HEADER_1 }, 0)?;
         Ok(Frames {
             file: file.into(),
@@ -189,7 +189,7 @@ impl Frames {
     }
 
     /// Turns the file into one of version 1. Its outlines stay, because a scan needs those of corrupt records.
-    pub fn disown_outlines(&mut self) -> io::Result<()> {
+    pub(crate) fn disown_outlines(&mut self) -> io::Result<()> {
         if std::mem::take(&mut self.replaces_scan) {
             self.file.write_at(HEADER_1, 0)
         } else {
@@ -197,7 +197,7 @@ impl Frames {
         }
     }
 
-    pub fn append(&mut self, frame: &Frame) -> io::Result<()> {
+    pub(crate) fn append(&mut self, frame: &Frame) -> io::Result<()> {
         let mut bytes = vec![0; FRAME_HEAD_BYTES];
         frame.encode(&mut bytes).map_err(io::Error::other)?;
         let (head, body) = bytes.split_at_mut(FRAME_HEAD_BYTES);
@@ -231,7 +231,7 @@ pub(super) struct Reader<'f> {
 }
 
 impl<'f> Reader<'f> {
-    pub fn new(file: &'f dyn DiskFile, file_len: u64) -> io::Result<Reader<'f>> {
+    pub(crate) fn new(file: &'f dyn DiskFile, file_len: u64) -> io::Result<Reader<'f>> {
         let mut input = BufReader::with_capacity(file_len.min(READ_BYTES) as usize, Sequential(file, 0));
         let mut header = [0; HEADER.len()];
         input.read_exact(&mut header)?;
@@ -247,7 +247,7 @@ impl<'f> Reader<'f> {
     }
 
     /// Continues after a frame of a file with outlines.
-    pub fn resume(file: &'f dyn DiskFile, file_len: u64, end: End) -> Reader<'f> {
+    pub(crate) fn resume(file: &'f dyn DiskFile, file_len: u64, end: End) -> Reader<'f> {
         Reader {
             input: BufReader::new(Sequential(file, end.len)),
             file_len,
@@ -257,7 +257,7 @@ impl<'f> Reader<'f> {
     }
 
     /// `None` at the end of the file, or at an invalid frame. Do not call it again after that.
-    pub fn next(&mut self) -> io::Result<Option<(Frame, End)>> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<(Frame, End)>> {
         let Some(room) = self.file_len.checked_sub(self.end.len + FRAME_HEAD_BYTES as u64) else {
             return Ok(None);
         };

@@ -6,9 +6,7 @@
 use std::io;
 use std::ops::Range;
 
-use bolt::Element;
-use bolt::layout::{Content, ImageSlice, Layout};
-use bolt::slices::Bounds;
+use bolt::{Bounds, Content, Element, ImageSlice, Layout};
 
 use super::{Checks, Digest, Position, SMALL_BUCKETS_DIFFER, small_sum};
 use crate::{BackendError, Bucket, ReadView, RevisionKey, open};

@@ -13,7 +13,7 @@ mod rewrite;
 mod scan;
 mod startup;
 mod table;
-pub mod testimony;
+pub(crate) mod testimony;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -52,7 +52,7 @@ pub struct Checksums {
 }
 
 /// Receives revisions with their outlines, in order. Returns whether it could use them.
-pub type VisitOutlines<'v> = &'v mut dyn FnMut(&[(RevisionKey, &[u8])]) -> bool;
+pub(crate) type VisitOutlines<'v> = &'v mut dyn FnMut(&[(RevisionKey, &[u8])]) -> bool;
 
 /// A summary of a database's content, by which its receiver can verify a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Entry {
 }
 
 impl Checks {
-    pub fn fail(&self, problem: impl ToString) -> BackendError {
+    pub(crate) fn fail(&self, problem: impl ToString) -> BackendError {
         let problem = problem.to_string();
         self.record(|| problem.clone());
         BackendError::Damaged(problem)
@@ -139,13 +139,13 @@ impl Checks {
     }
 
     /// Without all of its checksums, a damaged database can verify no read. So from now on they survive a power loss.
-    pub fn suspect(&self) {
+    pub(crate) fn suspect(&self) {
         self.damage.suspect();
         self.journal.iter().for_each(|journal| journal.lock().make_durable());
     }
 
     /// As [`Checks::compare`] for a revision that must exist, but reads only its header.
-    pub fn compare_header(&self, position: Position, value: Option<&[u8]>) -> Result<(), BackendError> {
+    pub(crate) fn compare_header(&self, position: Position, value: Option<&[u8]>) -> Result<(), BackendError> {
         let entry = self.sums.table.from(position).next().filter(|entry| entry.position == position);
         match entry.zip(value) {
             Some((entry, value)) if (self.header)(value) == entry.header => Ok(()),
@@ -156,7 +156,7 @@ impl Checks {
 
     /// Compares the record that the file has at a place with the one that belongs there. If `tolerates_values`, damage
     /// beyond the header is only recorded.
-    pub fn compare(
+    pub(crate) fn compare(
         &self,
         expected: Option<&Entry>,
         found: Option<bolt::Element<'_>>,

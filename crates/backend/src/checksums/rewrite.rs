@@ -29,7 +29,7 @@ pub(super) struct Rewrite {
 }
 
 impl Rewrite {
-    pub fn new(disk: &DynDisk, path: &Path, has_outlines: bool) -> Rewrite {
+    pub(crate) fn new(disk: &DynDisk, path: &Path, has_outlines: bool) -> Rewrite {
         Rewrite {
             disk: disk.clone(),
             temporary: path.with_extension("tmp"),
@@ -41,7 +41,7 @@ impl Rewrite {
         }
     }
 
-    pub fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
         if self.failure.is_none() {
             self.frame.add(entry, append_outline);
             if self.frame.added_bytes() >= FRAME_BYTES {
@@ -82,7 +82,7 @@ impl Rewrite {
     }
 
     /// Follows the last entry with the commit that has exactly these entries. Returns the length of the file.
-    pub fn end_with(&mut self, commit: &Frame) -> io::Result<u64> {
+    pub(crate) fn end_with(&mut self, commit: &Frame) -> io::Result<u64> {
         self.failure.take().map_or(Ok(()), Err)?;
         let mut frame = std::mem::take(&mut self.frame);
         frame.set_commit(commit);
@@ -92,7 +92,7 @@ impl Rewrite {
     }
 
     /// Replaces the file at `path`.
-    pub fn install(&mut self, path: &Path) -> io::Result<Frames> {
+    pub(crate) fn install(&mut self, path: &Path) -> io::Result<Frames> {
         self.sync()?;
         self.disk.rename(&self.temporary, path)?;
         self.is_created = false;
@@ -140,7 +140,7 @@ pub(super) struct GradualRewrite {
 
 impl GradualRewrite {
     /// `old` has outlines, and ends with the last commit of `db`, whose checksums are `sums`.
-    pub fn begin(new: Rewrite, old: &Frames, sums: &Sums, db: &Db) -> GradualRewrite {
+    pub(crate) fn begin(new: Rewrite, old: &Frames, sums: &Sums, db: &Db) -> GradualRewrite {
         GradualRewrite {
             new,
             base: last_commit(sums, db),
@@ -153,12 +153,12 @@ impl GradualRewrite {
         }
     }
 
-    pub fn is_copying(&self) -> bool {
+    pub(crate) fn is_copying(&self) -> bool {
         self.outcome.is_none()
     }
 
     /// Copies more of `old` than has been appended since the last step. A commit may be in progress.
-    pub fn copy(&mut self, old: &Frames) {
+    pub(crate) fn copy(&mut self, old: &Frames) {
         let appended = old.end.len - std::mem::replace(&mut self.previous_len, old.end.len);
         let until = old.end.len.min(self.read.len + STEP_BYTES + 2 * appended);
         let mut copied = self.copy_until(old, until);
@@ -172,7 +172,7 @@ impl GradualRewrite {
     }
 
     /// Copies the frames since the last step, and replaces `path`. Call it only between commits.
-    pub fn finish(mut self, old: &Frames, path: &Path) -> io::Result<Frames> {
+    pub(crate) fn finish(mut self, old: &Frames, path: &Path) -> io::Result<Frames> {
         self.outcome.take().transpose()?;
         self.copy_until(old, old.end.len)?;
         let mut frames = self.new.install(path)?;

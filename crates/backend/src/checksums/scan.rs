@@ -37,7 +37,7 @@ pub(super) struct Scan<'s> {
 
 impl<'s> Scan<'s> {
     /// `checks` has the stored checksums, which were read from `file`.
-    pub fn new(
+    pub(crate) fn new(
         checks: &'s Checks,
         options: &'s Checksums,
         is_partial: bool,
@@ -61,7 +61,7 @@ impl<'s> Scan<'s> {
     ///
     /// # Errors
     /// A revision is missing or was never written, or neither its header nor its outline is intact.
-    pub fn check<'v>(&mut self, key: &[u8], value: &'v [u8]) -> Result<Record<'v>, BackendError> {
+    pub(crate) fn check<'v>(&mut self, key: &[u8], value: &'v [u8]) -> Result<Record<'v>, BackendError> {
         let mut record = Record::Value(value);
         if self.is_partial {
             // The caller reports a key that is not a revision.
@@ -113,7 +113,7 @@ impl<'s> Scan<'s> {
     ///
     /// # Errors
     /// The newest revisions are missing.
-    pub fn finish(mut self) -> Result<(Table, Option<Rewrite>), BackendError> {
+    pub(crate) fn finish(mut self) -> Result<(Table, Option<Rewrite>), BackendError> {
         if !self.is_partial {
             self.checks.compare(self.expected.next(), None, true)?;
         }

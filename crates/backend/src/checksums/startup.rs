@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use bolt::{Db, UsedPages};
 use parking_lot::Mutex;
-use world::DynDisk;
-use world::recovery::{RecoveryPath, mark};
+use world::{DynDisk, RecoveryPath, mark};
 
 use super::scan::{Record, Scan};
 use super::{
@@ -66,7 +65,7 @@ impl Startup {
     ///
     /// # Errors
     /// The file describes this commit, and a small bucket differs from it.
-    pub fn begin(
+    pub(crate) fn begin(
         disk: &DynDisk,
         options: &Checksums,
         database: &Path,
@@ -93,16 +92,16 @@ impl Startup {
     }
 
     /// For a caller that commits without having read the keys.
-    pub fn before_commit(&mut self) {
+    pub(crate) fn before_commit(&mut self) {
         self.journal.resume();
     }
 
-    pub fn must_rebuild(&self) -> bool {
+    pub(crate) fn must_rebuild(&self) -> bool {
         self.stored.is_err()
     }
 
     /// Whether the file has replaced the scan: `visit` has had all outlines, and `db` has its freelist.
-    pub fn skip_scan(&mut self, db: &Db, visit: VisitOutlines<'_>) -> bool {
+    pub(crate) fn skip_scan(&mut self, db: &Db, visit: VisitOutlines<'_>) -> bool {
         let is_wanted = !self.is_read_only && db.size() >= self.journal.options.outlines_from;
         let Some((sums, used)) = self.stored.as_ref().ok().zip(self.used.take_if(|_| is_wanted)) else {
             return false;
@@ -119,7 +118,7 @@ impl Startup {
     }
 
     /// Follows a successful [`Startup::skip_scan`].
-    pub fn finish_without_scan(mut self) -> Started {
+    pub(crate) fn finish_without_scan(mut self) -> Started {
         mark(RecoveryPath::ScanSkipped);
         self.journal.resume();
         Started {
@@ -144,7 +143,7 @@ impl Startup {
     ///
     /// # Errors
     /// From `walk`, from [`Scan::check`], or from `visit`, in this order of preference.
-    pub fn finish<'v, E: From<BackendError>>(
+    pub(crate) fn finish<'v, E: From<BackendError>>(
         mut self,
         db: &Db,
         walk: impl FnOnce(&mut dyn FnMut(&'v [u8], &'v [u8])) -> Result<(), BackendError>,

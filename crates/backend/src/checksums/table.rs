@@ -16,12 +16,12 @@ pub(crate) struct Position(pub [u32; 3]);
 
 impl Position {
     /// `mvcc` accepts no negative revision, and no sub revision of 2^31 or more.
-    pub fn of(RevisionKey { revision, tombstone }: RevisionKey) -> Position {
+    pub(crate) fn of(RevisionKey { revision, tombstone }: RevisionKey) -> Position {
         let sub = (revision.sub as u32) << 1 | u32::from(tombstone);
         Position([(revision.main >> 32) as u32, revision.main as u32, sub])
     }
 
-    pub fn key(self) -> RevisionKey {
+    pub(crate) fn key(self) -> RevisionKey {
         let Position([high, low, sub]) = self;
         RevisionKey {
             revision: Revision::new(i64::from(high) << 32 | i64::from(low), i64::from(sub >> 1)),
@@ -51,7 +51,7 @@ pub(crate) struct Table {
 
 impl Table {
     /// `added` follows all entries. Both lists are sorted.
-    pub fn changed(&self, added: &[Entry], mut deleted: &[Position]) -> Table {
+    pub(crate) fn changed(&self, added: &[Entry], mut deleted: &[Position]) -> Table {
         let mut table = Table::default();
         let old = self.segments.iter().cloned().zip(self.ends.iter().copied());
         let new = added
@@ -76,16 +76,16 @@ impl Table {
         table
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.segments.iter().map(|segment| segment.len()).sum()
     }
 
-    pub fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         self.ends.last().copied()
     }
 
     /// The entries at and after `from`.
-    pub fn from(&self, from: Position) -> Entries<'_> {
+    pub(crate) fn from(&self, from: Position) -> Entries<'_> {
         let mut segments = self.segments[self.ends.partition_point(|end| *end < from)..].iter();
         let first = segments.next().map_or(&[][..], |segment| segment);
         Entries {
@@ -94,7 +94,7 @@ impl Table {
         }
     }
 
-    pub fn entries(&self) -> Entries<'_> {
+    pub(crate) fn entries(&self) -> Entries<'_> {
         self.from(Position([0; 3]))
     }
 }

@@ -13,7 +13,7 @@ pub fn encode_u64(value: u64) -> Bytes {
 }
 
 /// Decodes a big-endian number of 8 bytes. `bucket` and `key` are only for the error message.
-pub fn decode_u64(bucket: Bucket, key: &[u8], value: &[u8]) -> Result<u64, BackendError> {
+pub(crate) fn decode_u64(bucket: Bucket, key: &[u8], value: &[u8]) -> Result<u64, BackendError> {
     let bytes: Result<[u8; 8], _> = value.try_into();
     match bytes {
         Ok(bytes) => Ok(u64::from_be_bytes(bytes)),

@@ -12,7 +12,8 @@ mod version;
 
 pub use auth::{StoredAuth, put_auth_enabled, put_auth_revision, put_role, put_user, read_auth};
 pub use cluster::{Downgrade, StoredMember, decode_member_id, member_key};
-pub use meta::{conf_state_json, decode_u64, encode_u64};
+pub(crate) use meta::decode_u64;
+pub use meta::{conf_state_json, encode_u64};
 pub(crate) use meta::{is_local, read_applied};
 pub use records::{
     alarm_key, decode_alarm_key, decode_lease, decode_lease_key, encode_lease, lease_key, read_alarms, read_leases,
@@ -36,7 +37,7 @@ pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// Bucket `cluster`: JSON, see [`Downgrade`].
 pub const DOWNGRADE: &[u8] = b"downgrade";
 /// Bucket `auth`: one byte, 1 or 0.
-pub const AUTH_ENABLED: &[u8] = b"authEnabled";
+pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// Bucket `auth`: u64, big-endian.
 pub const AUTH_REVISION: &[u8] = b"authRevision";
 /// The value of every key of bucket `members_removed`.

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use super::providers::retry;
 use super::transport::Transport;
 
-pub const CREDENTIALS_ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials";
+pub(crate) const CREDENTIALS_ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials";
 /// Credentials from a `credential_process` are renewed this many seconds before they expire.
 const RENEWAL_MARGIN: i64 = 300;
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,14 +67,14 @@ fn s3_setting(section: &Section, name: &str) -> Option<String> {
 }
 
 /// The selected profile, from both files.
-pub struct Profile {
+pub(crate) struct Profile {
     settings: Section,
     /// The `[services]` section that the profile names.
     services: Section,
 }
 
 impl Profile {
-    pub fn load() -> Result<Profile, String> {
+    pub(crate) fn load() -> Result<Profile, String> {
         let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
         let credentials = read("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
         Ok(Profile::select(&name, read("AWS_CONFIG_FILE", "config")?, credentials))
@@ -99,27 +99,27 @@ impl Profile {
         variables.iter().find_map(|name| variable(name)).or_else(in_file)
     }
 
-    pub fn region(&self) -> Option<String> {
+    pub(crate) fn region(&self) -> Option<String> {
         self.get(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
     }
 
-    pub fn endpoint(&self) -> Option<String> {
+    pub(crate) fn endpoint(&self) -> Option<String> {
         let in_environment = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
         in_environment
             .or_else(|| s3_setting(&self.services, "endpoint_url"))
             .or_else(|| self.get(&[], "endpoint_url"))
     }
 
-    pub fn addressing_style(&self) -> Option<String> {
+    pub(crate) fn addressing_style(&self) -> Option<String> {
         s3_setting(&self.settings, "addressing_style")
     }
 
-    pub fn ca_bundle(&self) -> String {
+    pub(crate) fn ca_bundle(&self) -> String {
         self.get(&["AWS_CA_BUNDLE"], "ca_bundle").unwrap_or_default()
     }
 }
 
-pub fn default_endpoint(service: &str, region: &str) -> String {
+pub(crate) fn default_endpoint(service: &str, region: &str) -> String {
     let domain = match region.split('-').next() {
         Some("cn") => "amazonaws.com.cn",
         Some("eusc") => "amazonaws.eu",
@@ -148,7 +148,7 @@ struct ProcessOutput {
 
 /// Tries, in order: keys in the environment, keys in the profile, `credential_process`, then web identity, container
 /// and instance credentials. The files are read for each request, so keys can be rotated without a restart.
-pub struct Credentials {
+pub(crate) struct Credentials {
     temporary: Option<AwsCredentialProvider>,
     process_output: Mutex<Option<ProcessOutput>>,
 }
@@ -160,7 +160,12 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    pub fn new(profile: &Profile, region: &str, instance: bool, transport: &Transport) -> Result<Credentials, String> {
+    pub(crate) fn new(
+        profile: &Profile,
+        region: &str,
+        instance: bool,
+        transport: &Transport,
+    ) -> Result<Credentials, String> {
         let token_file = profile.get(&["AWS_WEB_IDENTITY_TOKEN_FILE"], "web_identity_token_file");
         let role = profile.get(&["AWS_ROLE_ARN"], "role_arn");
         let relative_uri = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");

@@ -18,7 +18,7 @@ const MAX_PARTS: u64 = 9_000;
 const PARALLEL_PARTS: usize = 4;
 const PARALLEL_REQUESTS: usize = 32;
 
-pub struct Cloud(Arc<Bucket>);
+pub(crate) struct Cloud(Arc<Bucket>);
 
 struct Bucket {
     store: Box<dyn ObjectStore>,
@@ -31,7 +31,7 @@ struct Bucket {
 }
 
 impl Cloud {
-    pub fn new(store: Box<dyn ObjectStore>, prefix: Path, encoded_prefix: Option<Path>) -> Cloud {
+    pub(crate) fn new(store: Box<dyn ObjectStore>, prefix: Path, encoded_prefix: Option<Path>) -> Cloud {
         Cloud(Arc::new(Bucket {
             store,
             prefix,

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use url::Url;
-use world::Disk as _;
-use world::os::OsDisk;
+use world::{Disk as _, OsDisk};
 
 use super::{Item, Store, Upload};
 
@@ -23,12 +22,12 @@ const STALE_AGE: Duration = Duration::from_secs(24 * 3600);
 /// A larger write first removes stale unfinished files, which may be just as large.
 const MIN_SWEEP_BYTES: u64 = 16 << 20;
 
-pub struct DirectoryStore {
+pub(crate) struct DirectoryStore {
     root: PathBuf,
 }
 
 impl DirectoryStore {
-    pub fn new(url: &Url) -> Result<DirectoryStore, String> {
+    pub(crate) fn new(url: &Url) -> Result<DirectoryStore, String> {
         let root = url.to_file_path().map_err(|()| "the URL is not a local file path".to_owned())?;
         Ok(DirectoryStore { root })
     }

@@ -11,12 +11,12 @@ const ENTRIES: [(&str, &str); 4] = [
     ("BlobPrefix", "Name"),
 ];
 
-pub fn is_listing(uri: &http::Uri) -> bool {
+pub(crate) fn is_listing(uri: &http::Uri) -> bool {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     pairs.any(|pair| ["list-type=2", "comp=list"].contains(&pair))
 }
 
-pub fn without_invalid_names(xml: String) -> String {
+pub(crate) fn without_invalid_names(xml: String) -> String {
     ENTRIES.iter().fold(xml, |xml, (entry, name)| {
         let [open, close, open_name] = [format!("<{entry}>"), format!("</{entry}>"), format!("<{name}>")];
         let is_invalid = |element: &str| {

@@ -4,7 +4,7 @@ use url::Url;
 
 use crate::object::HistoryName;
 
-pub struct Location {
+pub(crate) struct Location {
     /// Without credentials, parameters or history.
     pub url: Url,
     pub history: Option<HistoryName>,
@@ -28,7 +28,7 @@ pub fn redact(text: &str) -> String {
 }
 
 impl Location {
-    pub fn parse(text: &str) -> Result<Location, url::ParseError> {
+    pub(crate) fn parse(text: &str) -> Result<Location, url::ParseError> {
         let mut url = Url::parse(text)?;
         let parameters = url.query_pairs().into_owned().collect();
         let had_credentials = !url.username().is_empty() || url.password().is_some();
@@ -52,7 +52,7 @@ impl Location {
     }
 
     /// The parameters that lead to the same store, as a query with its `?`. They hold no secret.
-    pub fn addressing(&self) -> String {
+    pub(crate) fn addressing(&self) -> String {
         let public = |(name, value): &(String, String)| {
             let is_public = ["endpoint", "region", "addressing", "account", "credentials"].contains(&&**name);
             let encoded: String = url::form_urlencoded::byte_serialize(redact(value).as_bytes()).collect();
@@ -66,19 +66,19 @@ impl Location {
         }
     }
 
-    pub fn take_all(&mut self, name: &str) -> Vec<String> {
+    pub(crate) fn take_all(&mut self, name: &str) -> Vec<String> {
         self.parameters
             .extract_if(.., |(key, _)| key == name)
             .map(|(_, value)| value)
             .collect()
     }
 
-    pub fn take(&mut self, name: &str) -> Option<String> {
+    pub(crate) fn take(&mut self, name: &str) -> Option<String> {
         self.take_all(name).into_iter().next()
     }
 
     /// Takes a parameter that has a fixed set of values.
-    pub fn take_one_of(&mut self, name: &str, allowed: &[&str]) -> Result<Option<String>, String> {
+    pub(crate) fn take_one_of(&mut self, name: &str, allowed: &[&str]) -> Result<Option<String>, String> {
         match self.take(name) {
             Some(value) if !allowed.contains(&&*value) => Err(format!("?{name}= must be {}", allowed.join(" or "))),
             value => Ok(value),
@@ -86,7 +86,7 @@ impl Location {
     }
 
     /// Earlier releases ignored these silently, so they must not fail startup.
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let scheme = self.url.scheme();
         let unknown = |(name, _): &(String, String)| format!("{scheme}:// has no parameter {name:?}: it is ignored");
         let credentials = "credentials in the URL are ignored: set them in the environment".to_owned();

@@ -215,7 +215,7 @@ impl Target {
     ///
     /// # Errors
     /// The store's error.
-    pub fn objects(&self, history: HistoryName, after: &str) -> io::Result<Vec<Item>> {
+    pub(crate) fn objects(&self, history: HistoryName, after: &str) -> io::Result<Vec<Item>> {
         let mut items = self.store.list(&history.to_string(), after)?;
         items.sort_unstable();
         Ok(items)
@@ -251,7 +251,8 @@ impl Target {
     ///
     /// # Errors
     /// The store's error.
-    pub fn list(&self, dir: &str, after: &str) -> io::Result<Vec<Item>> {
+    #[cfg(test)]
+    pub(crate) fn list(&self, dir: &str, after: &str) -> io::Result<Vec<Item>> {
         let mut items = self.store.list(dir, after)?;
         for item in &mut items {
             if let Some(bare) = item.name.strip_suffix(ENCRYPTED) {
@@ -267,7 +268,8 @@ impl Target {
     ///
     /// # Errors
     /// As [`Target::open_object`].
-    pub fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
+    #[cfg(test)]
+    pub(crate) fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
         let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         match self.open_object(path) {
             Err(plain) if is_missing(&plain) => {
@@ -283,7 +285,7 @@ impl Target {
     ///
     /// # Errors
     /// The store's error.
-    pub fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
+    pub(crate) fn write(&self, path: &str, size: u64) -> io::Result<Box<dyn Upload>> {
         self.store.create_folder(path.rsplit_once('/').map_or("", |(dir, _)| dir))?;
         let suffix = if self.recipients.is_empty() { "" } else { ENCRYPTED };
         self.create_object(&format!("{path}{suffix}"), size)

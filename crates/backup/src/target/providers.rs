@@ -18,7 +18,7 @@ use super::transport::Transport;
 type Built = Result<Box<dyn ObjectStore>, String>;
 
 /// The uploader retries for as long as necessary. These retries cover a transient error within a long transfer.
-pub fn retry() -> RetryConfig {
+pub(crate) fn retry() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             init_backoff: Duration::from_millis(200),
@@ -39,7 +39,7 @@ fn retry_for(location: &Location) -> RetryConfig {
     retry
 }
 
-pub fn open(location: &mut Location) -> Result<Cloud, String> {
+pub(crate) fn open(location: &mut Location) -> Result<Cloud, String> {
     let bucket = location
         .url
         .host_str()

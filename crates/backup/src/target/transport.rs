@@ -7,8 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dial::http1::{ForwardProxy, Pool};
-use dial::{Connector, Endpoint, TlsConnector};
+use dial::{Connector, Endpoint, ForwardProxy, Pool, TlsConnector};
 use futures_util::stream;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body::Frame;
@@ -49,7 +48,7 @@ type Origin = (bool, String, u16);
 type Route = (Pool<Full<Bytes>>, Option<ForwardProxy>);
 
 #[derive(Clone)]
-pub struct Transport {
+pub(crate) struct Transport {
     tls: TlsConnector,
     /// The error for a request to an instance metadata service; `None` if the operator has opted in.
     metadata_refusal: Option<String>,
@@ -69,8 +68,8 @@ fn failed(kind: HttpErrorKind, text: impl ToString) -> HttpError {
 
 impl Transport {
     /// `ca_bundle` is a file of CAs, or empty for the system's.
-    pub fn new(ca_bundle: String, metadata_refusal: Option<String>) -> Result<Transport, String> {
-        let files = dial::tls::Files {
+    pub(crate) fn new(ca_bundle: String, metadata_refusal: Option<String>) -> Result<Transport, String> {
+        let files = dial::TlsFiles {
             authorities: ca_bundle,
             ..Default::default()
         };

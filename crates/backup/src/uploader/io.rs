@@ -28,6 +28,8 @@ pub struct Observation {
     /// The wall clock at the same time, in milliseconds since 1970.
     pub wall: u64,
     pub applied: Position,
+    /// The index that `applied.revision` belongs to. After a restart, the database can be ahead of the applied index.
+    pub consistent_index: u64,
     /// A quorum has confirmed that `applied` includes every write acknowledged before this time.
     pub confirmed: Option<Duration>,
     /// The order in which members take over the uploads, from 0.

@@ -21,14 +21,14 @@ use crate::{History, HistoryName, Moment};
 const ANCHOR_ENTRIES: u64 = 16;
 
 /// A listing of the target's histories.
-pub struct Survey {
+pub(crate) struct Survey {
     began: Duration,
     names: Vec<HistoryName>,
     expires: Duration,
     is_missing: bool,
 }
 
-pub fn offset(first: u64) -> String {
+pub(crate) fn offset(first: u64) -> String {
     format!("log-{first:016x}")
 }
 

@@ -16,7 +16,7 @@ use crate::target::Item;
 /// Deletions are batched so that an audit can run between two batches.
 const DELETE_BATCH: usize = 200;
 
-pub enum Chore {
+pub(crate) enum Chore {
     Link(Link),
     /// Upload the entries after `from` again, because the target has lost them.
     Repair {
@@ -31,7 +31,7 @@ pub enum Chore {
 }
 
 #[derive(Default)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     /// An audit has finished, and its chores are not planned yet.
     pub is_due: bool,
     /// A gap could not be repaired, so only a snapshot makes later entries restorable.

@@ -32,7 +32,7 @@ use std::time::Duration;
 pub use io::{
     Effect, Event, Lane, Log, LogError, Observation, Position, Request, Response, Severity, Status, TargetRequest,
 };
-pub use segments::rank;
+pub use segments::uploader_rank;
 
 use crate::HistoryName;
 use crate::object::{Meta, Point};
@@ -216,16 +216,11 @@ impl Uploader {
     }
 
     pub fn observe(&mut self, observation: &Observation) {
-        self.observe_with(observation, observation.applied.index);
-    }
-
-    /// For a database that may be ahead of the applied index: the observed revision is that at `consistent_index`.
-    pub fn observe_with(&mut self, observation: &Observation, consistent_index: u64) {
         if observation.rank < self.rank {
             self.promoted_at = observation.at;
         }
         (self.rank, self.is_alone) = (observation.rank, observation.is_alone);
-        self.timeline.observe(observation, consistent_index);
+        self.timeline.observe(observation);
     }
 
     /// The member is shutting down: upload what is missing, whatever its rank.

@@ -23,7 +23,7 @@ use crate::target::Item;
 const SMALL_BYTES: usize = 512 << 10;
 
 /// Under a backlog and with a fast store, a segment grows to 16 MiB.
-pub const MAX_DOUBLINGS: u32 = 2;
+pub(crate) const MAX_DOUBLINGS: u32 = 2;
 
 /// A backlog takes about this many times a segment's size in memory: one is in flight with the store's copy, and the
 /// next exists as entries, as a body and as an object.
@@ -33,18 +33,18 @@ const COPIES: u64 = 6;
 const MIN_UPLOAD_RATE: u64 = 256 << 10;
 
 /// A member's rank: followers by ID, then the leader, which has the most work.
-pub fn rank(own: u64, leader: u64, members: impl Iterator<Item = u64>) -> u32 {
+pub fn uploader_rank(own: u64, leader: u64, members: impl Iterator<Item = u64>) -> u32 {
     let order = |id: u64| (id == leader, id);
     u32::try_from(members.filter(|id| order(*id) < order(own)).count()).unwrap_or(u32::MAX)
 }
 
-pub fn doublings_within(memory: u64) -> u32 {
+pub(crate) fn doublings_within(memory: u64) -> u32 {
     let segments = memory / COPIES / MAX_SEGMENT_BYTES as u64;
     segments.checked_ilog2().unwrap_or(0).min(MAX_DOUBLINGS)
 }
 
 /// A segment in flight.
-pub struct Upload {
+pub(crate) struct Upload {
     pub history: HistoryName,
     pub file: String,
     from: Point,
@@ -66,7 +66,7 @@ struct Run {
 }
 
 #[derive(Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub is_active: bool,
     /// When the last poll of the end of the history began, and the first index of its last segment.
     last_poll: Option<(Duration, u64)>,
@@ -86,7 +86,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Progress::default();
     }
 

@@ -9,7 +9,7 @@ use crate::object::SnapshotObject;
 use crate::{HistoryName, Moment};
 
 #[derive(Default)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     pub due_since: Option<Duration>,
     pub error: Option<String>,
     pub served: (u64, Option<String>),
@@ -23,11 +23,11 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    pub fn is_requested(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         self.requested > self.served.0
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.serving.is_some()
     }
 }

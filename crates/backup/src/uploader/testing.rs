@@ -14,7 +14,7 @@ const STEP: Duration = Duration::from_millis(100);
 
 /// Limits reads as if ten entries filled a segment of the usual size.
 #[derive(Default)]
-pub struct Wal {
+pub(crate) struct Wal {
     /// The first index of each read.
     pub reads: Vec<u64>,
     /// The entries before this index are purged or corrupt.
@@ -38,7 +38,7 @@ impl Log for Wal {
 }
 
 /// A lone member that has uploaded entry 1. The test decides when the upload of a further segment ends.
-pub struct Member {
+pub(crate) struct Member {
     pub uploader: Uploader,
     pub wal: Wal,
     pub target: Target,
@@ -57,7 +57,7 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn new() -> Member {
+    pub(crate) fn new() -> Member {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("file://{}", directory.path().display());
         let settings = Settings {
@@ -89,12 +89,13 @@ impl Member {
         member
     }
 
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.now += STEP;
         self.uploader.observe(&Observation {
             at: self.now,
             wall: self.started + self.now.as_millis() as u64,
             applied: self.position(),
+            consistent_index: self.position().index,
             confirmed: Some(self.now),
             rank: self.rank,
             is_alone: true,
@@ -119,7 +120,7 @@ impl Member {
     }
 
     /// Steps for this long, and finishes each upload at once.
-    pub fn run(&mut self, seconds: u64) {
+    pub(crate) fn run(&mut self, seconds: u64) {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
             self.step();
@@ -130,12 +131,12 @@ impl Member {
     }
 
     /// Applies one more entry, and runs.
-    pub fn write_and_run(&mut self, seconds: u64) {
+    pub(crate) fn write_and_run(&mut self, seconds: u64) {
         self.applied += 1;
         self.run(seconds);
     }
 
-    pub fn histories(&self) -> Vec<History> {
+    pub(crate) fn histories(&self) -> Vec<History> {
         History::list_all(&self.target.with_history(None)).unwrap()
     }
 
@@ -159,14 +160,14 @@ impl Member {
     }
 
     /// Kills the process, and starts another after `downtime`.
-    pub fn restart(&mut self, downtime: Duration) {
+    pub(crate) fn restart(&mut self, downtime: Duration) {
         self.started += (self.now + downtime).as_millis() as u64;
         self.uploader = Uploader::new(self.uploader.settings.clone(), self.saved.clone());
         (self.now, self.upload) = (Duration::ZERO, None);
     }
 
     /// Steps until a segment is in flight, and returns its first and last index.
-    pub fn await_upload(&mut self) -> (u64, u64) {
+    pub(crate) fn await_upload(&mut self) -> (u64, u64) {
         for _ in 0..100 {
             if let Some(TargetRequest::Put { file, .. }) = &self.upload {
                 let item = Item {
@@ -183,13 +184,13 @@ impl Member {
         panic!("no upload began")
     }
 
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         let response = self.upload.take().unwrap().execute(&self.target).unwrap();
         self.uploader.finish(self.now, Lane::Segments, Ok(response));
     }
 
     /// The last index of the stored segments, which must be intact and continue each other.
-    pub fn verify(&self) -> u64 {
+    pub(crate) fn verify(&self) -> u64 {
         let name = self.uploader.current.unwrap();
         let history = History::of(name, &self.target.list(&name.to_string(), "").unwrap());
         for segment in &history.segments {

@@ -22,7 +22,7 @@ struct Sample {
 }
 
 #[derive(Default)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     samples: VecDeque<Sample>,
     /// The previous observation's monotonic and wall clock time.
     clock: Option<(Duration, u64)>,
@@ -30,12 +30,12 @@ pub struct Timeline {
     pub confirmed: Option<Duration>,
 }
 
-pub fn millis(time: Duration) -> u64 {
+pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Timeline {
-    pub fn observe(&mut self, observation: &Observation, consistent_index: u64) {
+    pub(crate) fn observe(&mut self, observation: &Observation) {
         let Observation { at, wall, applied, .. } = *observation;
         if self.clock.is_some() && self.wall(at).abs_diff(wall) > MIN_STEP {
             self.steps.push((self.wall(at), wall));
@@ -55,7 +55,7 @@ impl Timeline {
             let (observed, since) = (at, self.confirmed);
             self.samples.push_back(Sample {
                 mark,
-                consistent_index,
+                consistent_index: observation.consistent_index,
                 observed,
                 since,
             });
@@ -79,22 +79,22 @@ impl Timeline {
         self.samples.extend(newer);
     }
 
-    pub fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.samples.back().map_or(0, |sample| sample.mark.index)
     }
 
-    pub fn wall(&self, now: Duration) -> u64 {
+    pub(crate) fn wall(&self, now: Duration) -> u64 {
         self.clock.map_or(0, |(at, wall)| wall + millis(now.saturating_sub(at)))
     }
 
     /// When the uploader started, by the wall clock as it is set now; 0 before the first observation.
-    pub fn started(&self) -> u64 {
+    pub(crate) fn started(&self) -> u64 {
         self.clock.map_or(0, |(at, wall)| wall.saturating_sub(millis(at)))
     }
 
     /// The revision at `index` is at least this. It is exact at a sample, and if each entry up to the next sample
     /// creates a revision: none creates two.
-    pub fn lowest_revision(&self, index: u64) -> i64 {
+    pub(crate) fn lowest_revision(&self, index: u64) -> i64 {
         let at = self.samples.partition_point(|sample| sample.mark.index <= index);
         let around = self.samples.range(at.saturating_sub(1)..).take(2);
         let bound = |sample: &Sample| {
@@ -111,7 +111,7 @@ impl Timeline {
 
     /// The marks of the entries after `from`, through `last`. The mark before them comes first, so that a reader can
     /// compare this member's clock with the previous uploader's.
-    pub fn marks(&self, from: u64, last: u64) -> Vec<Mark> {
+    pub(crate) fn marks(&self, from: u64, last: u64) -> Vec<Mark> {
         let previous = self.samples.partition_point(|sample| sample.mark.index <= from).checked_sub(1);
         let mut marks = Vec::from_iter(previous.map(|at| self.samples[at].mark.clone()));
         for Sample { mark, .. } in self.after(from) {
@@ -125,12 +125,12 @@ impl Timeline {
     }
 
     /// When this member first saw an entry after `index` applied.
-    pub fn observed_after(&self, index: u64) -> Option<Duration> {
+    pub(crate) fn observed_after(&self, index: u64) -> Option<Duration> {
         self.after(index).next().map(|sample| sample.observed)
     }
 
     /// Every write acknowledged before the returned time has an index of at most `index`.
-    pub fn complete_until(&self, index: u64) -> Option<Duration> {
+    pub(crate) fn complete_until(&self, index: u64) -> Option<Duration> {
         self.after(index).next().map_or(self.confirmed, |sample| sample.since)
     }
 }
@@ -142,17 +142,15 @@ mod tests {
 
     fn observe(timeline: &mut Timeline, second: u64, wall: u64, index: u64, is_confirmed: bool) {
         let at = Duration::from_secs(second);
-        timeline.observe(
-            &Observation {
-                at,
-                wall: wall * 1000,
-                applied: Position { index, revision: 1 },
-                confirmed: is_confirmed.then_some(at),
-                rank: 0,
-                is_alone: true,
-            },
-            index,
-        );
+        timeline.observe(&Observation {
+            at,
+            wall: wall * 1000,
+            applied: Position { index, revision: 1 },
+            confirmed: is_confirmed.then_some(at),
+            rank: 0,
+            is_alone: true,
+            consistent_index: index,
+        });
     }
 
     #[test]
@@ -174,17 +172,15 @@ mod tests {
         let mut timeline = Timeline::default();
         // At first, the database is ahead.
         for (index, revision) in [(6, 7), (20, 11)] {
-            timeline.observe(
-                &Observation {
-                    at: Duration::from_secs(index),
-                    wall: index * 1000,
-                    applied: Position { index, revision },
-                    confirmed: None,
-                    rank: 0,
-                    is_alone: true,
-                },
-                index.max(10),
-            );
+            timeline.observe(&Observation {
+                at: Duration::from_secs(index),
+                wall: index * 1000,
+                applied: Position { index, revision },
+                confirmed: None,
+                rank: 0,
+                is_alone: true,
+                consistent_index: index.max(10),
+            });
         }
         assert_eq!([8, 10, 15, 18, 20].map(|index| timeline.lowest_revision(index)), [5, 7, 7, 9, 11]);
     }

@@ -17,10 +17,10 @@ use crate::target::Item;
 use crate::{History, HistoryName};
 
 /// At least this many entries before the end of a history are compared, so that a request is among them.
-pub const COMPARED_ENTRIES: u64 = 64;
+pub(crate) const COMPARED_ENTRIES: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Own,
     Unrelated,
     /// The WAL does not reach back far enough to tell.
@@ -29,7 +29,7 @@ pub enum Verdict {
     Pending,
 }
 
-pub struct Tracked {
+pub(crate) struct Tracked {
     pub history: History,
     pub verdict: Verdict,
     /// When each object was first seen, and its size if it was listed.
@@ -60,7 +60,7 @@ pub struct Tracked {
 }
 
 impl Tracked {
-    pub fn new(name: HistoryName, now: Duration) -> Tracked {
+    pub(crate) fn new(name: HistoryName, now: Duration) -> Tracked {
         Tracked {
             history: History::of(name, &[]),
             verdict: Verdict::Pending,
@@ -82,7 +82,7 @@ impl Tracked {
     }
 
     /// A history that this member has just created, and whose first entry follows `start`.
-    pub fn created(name: HistoryName, start: Point, now: Duration) -> Tracked {
+    pub(crate) fn created(name: HistoryName, start: Point, now: Duration) -> Tracked {
         Tracked {
             verdict: Verdict::Own,
             is_proven: true,
@@ -94,28 +94,28 @@ impl Tracked {
     }
 
     /// Milliseconds for which members have observed this history. It runs no faster than real time.
-    pub fn clock(&self, now: Duration) -> u64 {
+    pub(crate) fn clock(&self, now: Duration) -> u64 {
         // A name at the target can have any clock, and must not crash the member.
         self.clock.0.saturating_add(millis(now.saturating_sub(self.clock.1)))
     }
 
-    pub fn first_seen(&self, file: &str) -> Option<Duration> {
+    pub(crate) fn first_seen(&self, file: &str) -> Option<Duration> {
         self.seen.get(file).map(|(time, _)| *time)
     }
 
-    pub fn files(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = &String> {
         self.seen
             .keys()
             .chain(self.corrupt.iter().filter(|file| !self.seen.contains_key(*file)))
     }
 
     /// Records an object that this member has written.
-    pub fn add(&mut self, file: String, now: Duration) {
+    pub(crate) fn add(&mut self, file: String, now: Duration) {
         self.insert(&Item { name: file, size: 0 }, None, now);
         self.refresh();
     }
 
-    pub fn remove(&mut self, files: &BTreeSet<String>) {
+    pub(crate) fn remove(&mut self, files: &BTreeSet<String>) {
         self.seen.retain(|file, _| !files.contains(file));
         self.corrupt.retain(|file| !files.contains(file));
         self.history.remove(|file| files.contains(file));
@@ -151,7 +151,14 @@ impl Tracked {
     }
 
     /// Merges a listing of the names after `after`. `in_flight` is this member's own upload.
-    pub fn absorb(&mut self, after: &str, items: &[Item], began: Duration, now: Duration, in_flight: Option<&str>) {
+    pub(crate) fn absorb(
+        &mut self,
+        after: &str,
+        items: &[Item],
+        began: Duration,
+        now: Duration,
+        in_flight: Option<&str>,
+    ) {
         // Objects are immutable: an empty one, or one whose size has changed, is corrupt.
         let is_intact = |item: &&Item| {
             let known_size = self.seen.get(&item.name).and_then(|(_, size)| *size);
@@ -186,7 +193,7 @@ impl Tracked {
     }
 
     /// The first segment that a restore of the newest state, or a comparison, needs.
-    pub fn recent_segment(&self) -> Option<&SegmentObject> {
+    pub(crate) fn recent_segment(&self) -> Option<&SegmentObject> {
         let history = &self.history;
         let snapshot = history.snapshots.last().map_or(0, |snapshot| snapshot.index);
         let from = snapshot.min(history.tip().saturating_sub(COMPARED_ENTRIES));
@@ -205,7 +212,7 @@ impl Tracked {
     ///
     /// # Errors
     /// The WAL cannot be read.
-    pub fn judge(
+    pub(crate) fn judge(
         &mut self,
         log: &mut dyn Log,
         timeline: &Timeline,
@@ -314,7 +321,7 @@ impl Tracked {
     }
 
     /// Records a point that this member has computed from its own WAL.
-    pub fn trust(&mut self, point: Point) {
+    pub(crate) fn trust(&mut self, point: Point) {
         self.hashes.insert(point.index, point.hash);
     }
 
@@ -322,7 +329,7 @@ impl Tracked {
     ///
     /// # Errors
     /// The WAL lacks the entries between a known point and `index`.
-    pub fn point_at(&mut self, log: &mut dyn Log, index: u64) -> Result<Point, LogError> {
+    pub(crate) fn point_at(&mut self, log: &mut dyn Log, index: u64) -> Result<Point, LogError> {
         let ends = self.history.segments.iter().filter_map(|segment| Some(segment.points()?[1]));
         let named = ends.chain(self.history.snapshots.iter().filter_map(|snapshot| snapshot.point()));
         let from = self.nearest(index).or_else(|| named.filter(|point| point.index <= index).max());

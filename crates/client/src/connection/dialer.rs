@@ -127,9 +127,9 @@ impl Dialer {
         let io = self.connector.connect(endpoint).await;
         let io = io.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
         let info = io.ends();
-        let (connection, task) = http2::client::connect(
+        let (connection, task) = http2::connect(
             io,
-            http2::client::Options {
+            http2::ClientOptions {
                 scheme: if endpoint.is_tls { "https" } else { "http" },
                 authority: endpoint.authority(),
                 user_agent: String::from(USER_AGENT),
@@ -138,7 +138,7 @@ impl Dialer {
                 keepalive_interval,
                 keepalive_timeout: options.keepalive_timeout,
                 keepalive_without_streams: options.keepalive_without_streams,
-                ..http2::client::Options::default()
+                ..http2::ClientOptions::default()
             },
         );
         tokio::spawn(task);

@@ -43,10 +43,10 @@ pub(super) enum Traffic {
 }
 
 /// A connection for long-lived streams. Each such stream holds a clone, which counts it.
-pub(crate) type Carrier = Arc<http2::client::Client>;
+pub(crate) type Carrier = Arc<http2::Client>;
 
 pub(crate) struct Link {
-    pub connection: http2::client::Client,
+    pub connection: http2::Client,
     pub info: Option<ConnectionInfo>,
     pub(super) endpoint: Endpoint,
     pub(super) keepalive_interval: Option<Duration>,

@@ -39,7 +39,7 @@ impl Tolerance {
         MAX_TOLERANCE.min(MIN_TOLERANCE.saturating_mul(2u32.saturating_pow(doublings)))
     }
 
-    pub fn after_move(self, stay: Duration) -> Tolerance {
+    pub(crate) fn after_move(self, stay: Duration) -> Tolerance {
         let earlier = if stay < SETTLED { self.recent_moves } else { 0 };
         Tolerance {
             recent_moves: earlier.saturating_add(1),

@@ -121,7 +121,7 @@ impl Entry {
 
 impl Table {
     /// The cluster is known to have `reached` this revision; 0 if nothing is known.
-    pub fn add(&mut self, request: WatchCreateRequest, reached: i64) -> WatchKey {
+    pub(crate) fn add(&mut self, request: WatchCreateRequest, reached: i64) -> WatchKey {
         self.last_key.0 += 1;
         let has_predecessor = reached > 0 && request.start_revision == reached + 1;
         let entry = self.entries.entry(self.last_key).or_insert(Entry {
@@ -133,26 +133,26 @@ impl Table {
         self.last_key
     }
 
-    pub fn remove(&mut self, key: WatchKey) {
+    pub(crate) fn remove(&mut self, key: WatchKey) {
         if let Some(entry) = self.entries.remove(&key) {
             self.stream.cancel(entry.attempt.id);
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub fn has_unconfirmed(&self) -> bool {
+    pub(crate) fn has_unconfirmed(&self) -> bool {
         self.entries.values().any(|entry| entry.attempt.created_at.is_none())
     }
 
-    pub fn position(&self, key: WatchKey) -> i64 {
+    pub(crate) fn position(&self, key: WatchKey) -> i64 {
         self.entries.get(&key).map_or(0, |entry| entry.request.start_revision)
     }
 
     /// The request with which the watch at the lowest position would resume.
-    pub fn oldest(&self) -> Option<&WatchCreateRequest> {
+    pub(crate) fn oldest(&self) -> Option<&WatchCreateRequest> {
         self.entries
             .values()
             .map(|entry| &entry.request)
@@ -160,23 +160,23 @@ impl Table {
     }
 
     /// Forgets the current stream, and queues the requests for a new one.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.stream = Stream::default();
         for (key, entry) in &mut self.entries {
             self.stream.create(*key, entry, entry.has_predecessor);
         }
     }
 
-    pub fn request_progress(&mut self) -> Ticket {
+    pub(crate) fn request_progress(&mut self) -> Ticket {
         self.requested.0 += 1;
         self.requested
     }
 
-    pub fn owes_progress(&self) -> bool {
+    pub(crate) fn owes_progress(&self) -> bool {
         self.answered < self.requested
     }
 
-    pub fn take_requests(&mut self) -> Vec<RequestUnion> {
+    pub(crate) fn take_requests(&mut self) -> Vec<RequestUnion> {
         if self.owes_progress() && self.stream.unanswered.is_none() {
             self.stream.request_progress(self.requested);
         }
@@ -184,11 +184,11 @@ impl Table {
     }
 
     /// Also repeats a request that the member has ignored, as it does while a watch catches up.
-    pub fn poll_progress(&mut self) {
+    pub(crate) fn poll_progress(&mut self) {
         self.stream.request_progress(self.requested);
     }
 
-    pub fn receive(&mut self, mut response: WatchResponse) -> Option<Update> {
+    pub(crate) fn receive(&mut self, mut response: WatchResponse) -> Option<Update> {
         let (header, stream) = (response.header.unwrap_or_default(), &mut self.stream);
         let id = match response.watch_id {
             // A rejection names no watch, but requests are handled in order.

@@ -102,7 +102,7 @@ impl Kind {
     ///
     /// # Errors
     /// Go's message for an invalid value.
-    pub fn parse(self, text: &str) -> Result<Value, String> {
+    pub(crate) fn parse(self, text: &str) -> Result<Value, String> {
         let int = |bits| strconv::parse_int(text, 0, bits).map(Value::Int).map_err(|error| error.to_string());
         let uint = |bits| {
             strconv::parse_uint(text, 0, bits)

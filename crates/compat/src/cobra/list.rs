@@ -7,7 +7,7 @@ const BAD_QUOTE: &str = "extraneous or missing \" in quoted-field";
 ///
 /// # Errors
 /// The message of Go's `encoding/csv`.
-pub fn parse(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn parse(text: &str) -> Result<Vec<String>, String> {
     let text = text.replace("\r\n", "\n");
     let text = text.strip_suffix('\r').unwrap_or(&text);
     let error_at = |at: usize, reason: &str| {

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use api::limits::MESSAGE_LEVELS;
-use api::nested::with_enough_stack;
+use api::with_enough_stack;
 
 use super::scalar::{base64_encode, number};
 use super::table::{Field, Kind, MessageType, Tables, tables};

@@ -25,4 +25,4 @@ pub use scalar::base64_decode;
 pub use scan::{Next, ScanError, Value, Values};
 pub use structs::encode_struct;
 pub use table::{MessageType, Method, message, method};
-pub use text::to_text;
+pub(crate) use text::to_text;

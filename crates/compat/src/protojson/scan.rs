@@ -52,7 +52,8 @@ impl fmt::Display for Quoted {
 pub struct Value<'a>(pub(super) &'a [u8]);
 
 impl<'a> Value<'a> {
-    pub fn as_bytes(self) -> &'a [u8] {
+    #[cfg(test)]
+    pub(crate) fn as_bytes(self) -> &'a [u8] {
         self.0
     }
 }

@@ -4,7 +4,7 @@
 //! is nested under the oneof's name.
 
 use api::limits::MESSAGE_LEVELS;
-use api::nested::with_enough_stack;
+use api::with_enough_stack;
 
 use super::encode::{EncodeError, Escape, encode_text};
 use super::scalar::base64_encode;

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use api::nested::with_enough_stack;
+use api::with_enough_stack;
 
 use super::encode::is_zero;
 use super::scalar::number;
@@ -12,7 +12,7 @@ use super::table::{Field, Kind, MessageType, tables};
 use super::wire::{Item, Reader};
 
 /// Formats an encoded message. The output is only for the log, so it ends silently at the first malformed field.
-pub fn to_text(message: MessageType, bytes: &[u8]) -> String {
+pub(crate) fn to_text(message: MessageType, bytes: &[u8]) -> String {
     let mut out = String::new();
     push_message(message.0, bytes, &mut out);
     out

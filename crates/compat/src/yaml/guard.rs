@@ -17,7 +17,7 @@ pub(super) struct Guarded {
 }
 
 impl Guarded {
-    pub fn new(text: &str) -> Guarded {
+    pub(crate) fn new(text: &str) -> Guarded {
         let mut text = text.to_owned();
         let mut padding_end = None;
         // The parser panics if the file ends within a line of a block scalar, or within an escape sequence.
@@ -32,7 +32,7 @@ impl Guarded {
         Guarded { text, padding_end }
     }
 
-    pub fn parser(&self) -> Parser<&[u8]> {
+    pub(crate) fn parser(&self) -> Parser<&[u8]> {
         parser(self.text.as_bytes())
     }
 }

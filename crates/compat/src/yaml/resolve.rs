@@ -16,7 +16,7 @@ const TAG_PREFIX: &str = "tag:yaml.org,2002:";
 
 impl Scalar {
     /// Whether this is the merge key, `<<`.
-    pub fn is_merge(&self) -> bool {
+    pub(crate) fn is_merge(&self) -> bool {
         self.text == "<<" && (self.plain || self.tag.strip_prefix(TAG_PREFIX) == Some("merge"))
     }
 }

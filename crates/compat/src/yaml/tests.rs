@@ -126,7 +126,7 @@ fn random_punctuation_does_not_panic() {
         "|\n ", "+", "2", "'", "\"", "\\", "#", "&", "*", "%", "@", "%TAG ", "\n---\n", "\n...\n", "\u{85}", "\u{a0}",
         "\u{feff}",
     ];
-    let mut rng = world::os::SplitMix(1);
+    let mut rng = world::SplitMix(1);
     for _ in 0..50_000 {
         let text: String = (0..=rng.below(12)).map(|_| parts[rng.below(parts.len() as u64) as usize]).collect();
         assert!(std::panic::catch_unwind(|| read_text(&text)).is_ok(), "{text:?}");

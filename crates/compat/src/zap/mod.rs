@@ -32,7 +32,7 @@ pub enum Level {
 
 impl Level {
     /// The name in log lines and in `--log-level`.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Level::Debug => "debug",
             Level::Info => "info",

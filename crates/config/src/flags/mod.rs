@@ -185,7 +185,7 @@ pub fn all() -> impl Iterator<Item = &'static Flag> {
 }
 
 /// All flags, plus the settings that exist only in the configuration file.
-pub fn in_file() -> impl Iterator<Item = &'static Flag> {
+pub(crate) fn in_file() -> impl Iterator<Item = &'static Flag> {
     all().chain(file::FILE)
 }
 

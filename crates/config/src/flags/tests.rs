@@ -106,7 +106,6 @@ fn zero_defaults_match_the_contract() {
         ("backend-batch-interval", GoDuration::from(config.batch_interval()).to_string()),
         ("backend-batch-limit", config.batch_limit().to_string()),
         ("compaction-batch-limit", config.compaction_batch().to_string()),
-        ("compaction-sleep-interval", GoDuration::from(config.compaction_sleep()).to_string()),
         ("quota-backend-bytes", config.quota_bytes().unwrap().to_string()),
         (
             "watch-progress-notify-interval",

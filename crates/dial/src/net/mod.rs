@@ -2,9 +2,9 @@
 //!
 //! Every step can be cancelled, so the caller's deadline covers all of them.
 
-pub mod dns;
+pub(crate) mod dns;
 mod happy_eyeballs;
-pub mod keep_alive;
+pub(crate) mod keep_alive;
 mod no_proxy;
 pub(crate) mod proxy;
 

@@ -82,14 +82,14 @@ impl Route {
     }
 
     /// The value of `Proxy-Authorization`.
-    pub fn authorization(&self) -> Option<String> {
+    pub(crate) fn authorization(&self) -> Option<String> {
         let user = self.parts().0?;
         let decoded: Vec<u8> = percent_decode_str(user).chain((!user.contains(':')).then_some(b':')).collect();
         Some(format!("Basic {}", BASE64_STANDARD.encode(decoded)))
     }
 
     /// Connects to the proxy itself.
-    pub async fn connect(&self, local: Option<IpAddr>) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self, local: Option<IpAddr>) -> io::Result<TcpStream> {
         if self
             .url
             .split_once("://")
@@ -129,7 +129,7 @@ impl Route {
     }
 
     /// Tries the proxy, and the direct route once the proxy has failed or used up its head start.
-    pub async fn or_direct<T>(
+    pub(crate) async fn or_direct<T>(
         &self,
         proxied: impl Future<Output = io::Result<T>>,
         direct: impl Future<Output = io::Result<T>>,

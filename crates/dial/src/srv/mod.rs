@@ -82,7 +82,7 @@ impl Resolver {
     }
 
     /// Parses the format of `/etc/resolv.conf`. Like other resolvers, ignores unknown lines and options.
-    pub fn parse(text: &str) -> Resolver {
+    pub(crate) fn parse(text: &str) -> Resolver {
         let mut resolver = Resolver::default();
         for line in text.lines() {
             let mut words = line.split_whitespace();

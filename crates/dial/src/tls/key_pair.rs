@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_rustls::rustls;
 
 use rustls::SignatureAlgorithm;
-use rustls::crypto::{KeyProvider, aws_lc_rs};
+use rustls::crypto::KeyProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use x509::pem::{self, Block};
@@ -13,20 +13,7 @@ use x509::{Certificate, KeyKind};
 
 use super::{FileError, read};
 
-/// Reads a certificate chain and its private key.
-///
-/// # Errors
-/// A file is unreadable or invalid, or the key does not match the certificate. The text is Go's, usually followed by
-/// the file name.
-pub fn read_pair(cert_file: &str, key_file: &str) -> Result<CertifiedKey, FileError> {
-    read_pair_with(cert_file, key_file, aws_lc_rs::default_provider().key_provider)
-}
-
-pub(super) fn read_pair_with(
-    cert_file: &str,
-    key_file: &str,
-    keys: &dyn KeyProvider,
-) -> Result<CertifiedKey, FileError> {
+pub(super) fn read_pair(cert_file: &str, key_file: &str, keys: &dyn KeyProvider) -> Result<CertifiedKey, FileError> {
     let (cert, key) = (read(cert_file)?, read(key_file)?);
     parse_key_pair(&cert, &key, keys).map_err(|error| {
         let text = error.text;
@@ -193,7 +180,7 @@ mod tests {
             let ours = parse_key_pair(
                 &bytes("certificate"),
                 &bytes("key"),
-                super::aws_lc_rs::default_provider().key_provider,
+                tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().key_provider,
             )
             .map_err(|error| error.text)
             .err()

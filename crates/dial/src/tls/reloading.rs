@@ -11,7 +11,7 @@ use tokio_rustls::rustls::crypto::KeyProvider;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::FileError;
-use super::key_pair::read_pair_with;
+use super::key_pair::read_pair;
 
 /// The metadata by which a changed or replaced file is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl ReloadingPair {
     /// See [`super::read_pair`].
     pub fn read(cert_file: &str, key_file: &str, keys: &'static dyn KeyProvider) -> Result<ReloadingPair, FileError> {
         let stamps = [cert_file, key_file].map(FileStamp::of);
-        let pair = Arc::new(read_pair_with(cert_file, key_file, keys)?);
+        let pair = Arc::new(read_pair(cert_file, key_file, keys)?);
         Ok(ReloadingPair {
             cert_file: cert_file.to_owned(),
             key_file: key_file.to_owned(),
@@ -74,7 +74,7 @@ impl ReloadingPair {
         let stamps = [FileStamp::of(&self.cert_file), FileStamp::of(&self.key_file)];
         let mut loaded = self.loaded.lock();
         if !self.is_from_pipe && (loaded.stamps != stamps || stamps.contains(&None)) {
-            let pair = Arc::new(read_pair_with(&self.cert_file, &self.key_file, self.keys)?);
+            let pair = Arc::new(read_pair(&self.cert_file, &self.key_file, self.keys)?);
             *loaded = Loaded { stamps, pair };
         }
         Ok(loaded.pair.clone())
@@ -97,17 +97,17 @@ impl ResolvesClientCert for ReloadingPair {
 mod tests {
     use testkit::certificates::TestCa;
 
-    use crate::tls::Files;
+    use crate::tls::TlsFiles;
 
     #[test]
     fn a_later_handshake_presents_the_last_valid_certificate() {
         let ca = TestCa::new();
         ca.issue_with_usages("app", &[], Vec::new(), 1);
-        let files = Files {
+        let files = TlsFiles {
             cert: ca.path("app.pem"),
             key: ca.path("app.key"),
             authorities: ca.path("ca.pem"),
-            ..Files::default()
+            ..TlsFiles::default()
         };
         let resolver = files.config().unwrap().client_auth_cert_resolver;
         let presented = || resolver.resolve(&[], &[]).unwrap().cert.clone();

@@ -18,25 +18,25 @@ pub(super) struct Fault {
 }
 
 impl Fault {
-    pub fn advice(&self, port: Port) -> &'static str {
+    pub(crate) fn advice(&self, port: Port) -> &'static str {
         self.advice[usize::from(port == Port::Peer)]
     }
 
     /// No packet was sent to the member.
-    pub fn is_about_names(&self) -> bool {
+    pub(crate) fn is_about_names(&self) -> bool {
         matches!(self.phrases[0], "proxy" | "lookup")
     }
 
     /// Neither side got as far as a certificate.
-    pub fn is_about_protocols(&self) -> bool {
+    pub(crate) fn is_about_protocols(&self) -> bool {
         matches!(self.phrases[0], "look like a tls handshake" | "protocol version")
     }
 
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         self.phrases[0] == "refused"
     }
 
-    pub fn is_timeout(&self) -> bool {
+    pub(crate) fn is_timeout(&self) -> bool {
         self.phrases[0] == "timeout"
     }
 }

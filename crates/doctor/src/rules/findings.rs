@@ -30,20 +30,20 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    pub fn has(&self, ids: &[&str]) -> bool {
+    pub(crate) fn has(&self, ids: &[&str]) -> bool {
         self.list.iter().any(|finding| ids.contains(&finding.id))
     }
 
-    pub fn is_about(&self, ids: &[&str], member: &Member<'_>) -> bool {
+    pub(crate) fn is_about(&self, ids: &[&str], member: &Member<'_>) -> bool {
         self.subjects.iter().any(|(id, name)| ids.contains(id) && *name == member.name)
     }
 
     /// The advice for a symptom, which is `check` unless an earlier finding may explain it.
-    pub fn advice_for_symptom(&self, check: &str) -> String {
+    pub(crate) fn advice_for_symptom(&self, check: &str) -> String {
         if self.is_empty() {
             format!("{NO_CAUSE} {check}")
         } else {
@@ -53,7 +53,7 @@ impl Findings {
 
     /// Adds a rule's findings, except those that an earlier rule has made. Those that give several members the same
     /// advice become one.
-    pub fn add(&mut self, mut found: Vec<Finding>) {
+    pub(crate) fn add(&mut self, mut found: Vec<Finding>) {
         found.retain(|finding| !self.subjects.contains(&(finding.id, finding.member.clone())));
         let mut groups: Vec<Vec<Finding>> = Vec::new();
         for finding in found {

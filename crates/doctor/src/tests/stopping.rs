@@ -1,10 +1,10 @@
 //! `member ok-to-stop`.
 
 use super::*;
-use crate::stopping::{Refusal, check, inconclusive_failure};
+use crate::stopping::{StopRefusal, check_stop, inconclusive_failure};
 
-fn verdict(evidence: &Evidence, names: &[&str]) -> Result<String, Refusal> {
-    check(evidence, &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
+fn verdict(evidence: &Evidence, names: &[&str]) -> Result<String, StopRefusal> {
+    check_stop(evidence, &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
 }
 
 #[test]
@@ -14,13 +14,13 @@ fn a_quorum_must_remain() {
         verdict(&evidence, &["m1", "1"]).unwrap(),
         "a quorum needs 2 of 3 voters, and m2, m3 work"
     );
-    assert!(matches!(verdict(&evidence, &["m1", "m2"]), Err(Refusal::Never(_))));
-    assert!(matches!(verdict(&evidence, &["m4"]), Err(Refusal::Argument(_))));
+    assert!(matches!(verdict(&evidence, &["m1", "m2"]), Err(StopRefusal::Never(_))));
+    assert!(matches!(verdict(&evidence, &["m4"]), Err(StopRefusal::Argument(_))));
     kill(&mut evidence, 3);
     assert!(verdict(&evidence, &["m3"]).is_ok());
     let reason = "a quorum needs 2 of 3 voters, but m3 has the state \"down\"".to_owned();
-    assert_eq!(verdict(&evidence, &["m2"]), Err(Refusal::NotNow(reason)));
-    assert!(matches!(verdict(&Evidence::default(), &["m1"]), Err(Refusal::NotNow(_))));
+    assert_eq!(verdict(&evidence, &["m2"]), Err(StopRefusal::NotNow(reason)));
+    assert!(matches!(verdict(&Evidence::default(), &["m1"]), Err(StopRefusal::NotNow(_))));
 }
 
 #[test]

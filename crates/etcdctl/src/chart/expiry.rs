@@ -12,7 +12,7 @@ use crate::exit::{ERROR, Exit};
 
 const MAX_NOTICE_SECONDS: i64 = 90 * 86_400;
 
-pub fn check(context: &Context) -> Result<(), Exit> {
+pub(crate) fn check(context: &Context) -> Result<(), Exit> {
     if context.arguments.is_empty() {
         return Err(Exit::arguments("give the certificate files"));
     }

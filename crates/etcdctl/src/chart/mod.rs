@@ -7,6 +7,6 @@ mod volume;
 use crate::Run;
 use crate::replace::print_line;
 
-pub const CHECK_EXPIRY: Run = |context| Box::pin(async move { expiry::check(&context) });
-pub const PREPARE_UPGRADE: Run = |context| Box::pin(upgrade::prepare(context));
-pub const PREPARE_VOLUME: Run = |context| Box::pin(volume::prepare(context));
+pub(crate) const CHECK_EXPIRY: Run = |context| Box::pin(async move { expiry::check(&context) });
+pub(crate) const PREPARE_UPGRADE: Run = |context| Box::pin(upgrade::prepare(context));
+pub(crate) const PREPARE_VOLUME: Run = |context| Box::pin(volume::prepare(context));

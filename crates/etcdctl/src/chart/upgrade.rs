@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use api::Error;
 use api::pb::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};
 use compat::errno;
-use dial::net::dns::NoSuchHost;
-use doctor::stopping::{self, Refusal};
+use dial::NoSuchHost;
+use doctor::StopRefusal;
 use futures_util::future::join_all;
 
 use super::print_line;
@@ -86,7 +86,7 @@ struct Steps {
     restart: Option<String>,
 }
 
-pub async fn prepare(context: Context) -> Result<(), Exit> {
+pub(crate) async fn prepare(context: Context) -> Result<(), Exit> {
     let is_rollback = context.flags.flag("rollback");
     let mut result = run(context).await;
     if let Err(exit) = &mut result
@@ -283,15 +283,15 @@ async fn obstacle_to_restart(context: &Context, settings: Settings, peer_url: &s
             .iter()
             .filter(|member| member.peer_urls.iter().any(|url| url == peer_url));
         let stopping: Vec<String> = stopping.map(|member| member.id.clone()).collect();
-        match stopping::check(&evidence, &stopping) {
+        match doctor::check_stop(&evidence, &stopping) {
             Ok(remaining) => {
                 print_line(&format!("The members can restart: {remaining}."));
                 return Ok(None);
             }
-            Err(Refusal::NotNow(_)) if started.elapsed() < EXAMINATION_TIMEOUT => {
+            Err(StopRefusal::NotNow(_)) if started.elapsed() < EXAMINATION_TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
-            Err(Refusal::Argument(reason) | Refusal::Never(reason) | Refusal::NotNow(reason)) => {
+            Err(StopRefusal::Argument(reason) | StopRefusal::Never(reason) | StopRefusal::NotNow(reason)) => {
                 return Ok(Some(reason));
             }
         }

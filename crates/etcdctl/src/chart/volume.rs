@@ -18,19 +18,19 @@ use crate::settings::Settings;
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub async fn prepare(context: Context) -> Result<(), Exit> {
+pub(crate) async fn prepare(context: Context) -> Result<(), Exit> {
     let data_dir = PathBuf::from(context.flags.text("data-dir"));
     if data_dir.file_name().is_none() {
         return Err(Exit::arguments("--data-dir is required"));
     }
-    let Some((cluster, member)) = etcdutl::recover::identity::data_dir_identity(&data_dir) else {
+    let Some((cluster, member)) = etcdutl::data_dir_identity(&data_dir) else {
         print_line("The volume has no member's WAL.");
         return Ok(());
     };
     let (started, mut verdict) = (Instant::now(), list_members(context.clone()).await);
     // After a reinstallation, the others start at the same time. A member that has logged its own removal is of no use to
     // them, so it can wait.
-    if verdict.is_err() && etcdutl::recover::identity::ends_with_removal(&data_dir, member) {
+    if verdict.is_err() && etcdutl::ends_with_removal(&data_dir, member) {
         while verdict.is_err() && started.elapsed() < QUORUM_TIMEOUT {
             tokio::time::sleep(Duration::from_secs(1)).await;
             verdict = list_members(context.clone()).await;

@@ -5,7 +5,7 @@ use compat::cobra::Command;
 use super::{switch, text};
 use crate::{Run, chart};
 
-pub const CHART: Command<Run> = Command {
+pub(crate) const CHART: Command<Run> = Command {
     hidden: true,
     is_unabbreviated: true,
     long: "Steps of the Helm chart. They are not an interface for other programs.",

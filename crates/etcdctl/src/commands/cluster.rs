@@ -5,7 +5,7 @@ use compat::cobra::{Arguments, Command, Flag, Kind};
 use super::{MAINTENANCE, flag, revision, switch, text};
 use crate::{Run, backup, cluster, diagnose, endpoint, import, maintenance, quota, replace, snapshot};
 
-pub const ALARM: Command<Run> = Command {
+pub(crate) const ALARM: Command<Run> = Command {
     group: MAINTENANCE,
     commands: &[
         Command {
@@ -20,7 +20,7 @@ pub const ALARM: Command<Run> = Command {
     ..Command::new("alarm <subcommand>", "Lists and clears alarms")
 };
 
-pub const DEFRAG: Command<Run> = Command {
+pub(crate) const DEFRAG: Command<Run> = Command {
     group: MAINTENANCE,
     persistent: &[ALL_MEMBERS],
     run: Some(maintenance::DEFRAG),
@@ -29,7 +29,7 @@ pub const DEFRAG: Command<Run> = Command {
 
 const ALL_MEMBERS: Flag = switch("cluster", "use every member of the cluster instead of --endpoints");
 
-pub const ENDPOINT: Command<Run> = Command {
+pub(crate) const ENDPOINT: Command<Run> = Command {
     group: MAINTENANCE,
     persistent: &[ALL_MEMBERS],
     commands: &[
@@ -55,13 +55,13 @@ downgrade target, downgrade enabled.",
     ..Command::new("endpoint <subcommand>", "Inspects individual endpoints")
 };
 
-pub const MOVE_LEADER: Command<Run> = Command {
+pub(crate) const MOVE_LEADER: Command<Run> = Command {
     group: MAINTENANCE,
     run: Some(cluster::MOVE_LEADER),
     ..Command::new("move-leader <transferee-member-id>", "Transfers leadership to another member")
 };
 
-pub const MEMBER: Command<Run> = Command {
+pub(crate) const MEMBER: Command<Run> = Command {
     group: MAINTENANCE,
     commands: &[
         Command {
@@ -157,7 +157,7 @@ removes the old member. If the command is interrupted, run it again with the sam
     ..Command::new("member <subcommand>", "Manages cluster membership")
 };
 
-pub const SNAPSHOT: Command<Run> = Command {
+pub(crate) const SNAPSHOT: Command<Run> = Command {
     group: MAINTENANCE,
     commands: &[
         Command {
@@ -190,7 +190,7 @@ skipped.",
         },
         // These run etcdutl's code. etcdctl had them up to 3.5, and runbooks still use them.
         Command {
-            flags: etcdutl::commands::RESTORE_FLAGS,
+            flags: etcdutl::RESTORE_FLAGS,
             run: Some(snapshot::RESTORE),
             ..Command::new("restore <filename> [options]", "Restores a member's data directory from a snapshot")
         },
@@ -205,7 +205,7 @@ skipped.",
     ..Command::new("snapshot <subcommand>", "Saves, inspects and restores snapshots")
 };
 
-pub const DOWNGRADE: Command<Run> = Command {
+pub(crate) const DOWNGRADE: Command<Run> = Command {
     group: MAINTENANCE,
     commands: &[
         Command {
@@ -227,7 +227,7 @@ pub const DOWNGRADE: Command<Run> = Command {
     ..Command::new("downgrade <TARGET_VERSION>", "Manages a downgrade of the cluster version")
 };
 
-pub const BACKUP: Command<Run> = Command {
+pub(crate) const BACKUP: Command<Run> = Command {
     group: MAINTENANCE,
     persistent: &[ALL_MEMBERS],
     commands: &[
@@ -249,7 +249,7 @@ pub const BACKUP: Command<Run> = Command {
     ..Command::new("backup <subcommand>", "Manages the continuous backup (etcd --backup-to)")
 };
 
-pub const QUOTA: Command<Run> = Command {
+pub(crate) const QUOTA: Command<Run> = Command {
     group: MAINTENANCE,
     is_unabbreviated: true,
     commands: &[

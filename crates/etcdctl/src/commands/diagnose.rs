@@ -16,7 +16,7 @@ const fn command(usage: &'static str, short: &'static str, run: Run) -> Command<
     }
 }
 
-pub const DOCTOR: Command<Run> = Command {
+pub(crate) const DOCTOR: Command<Run> = Command {
     flags: &[
         text("from", "diagnose a saved support bundle instead of a cluster"),
         text(
@@ -29,7 +29,7 @@ pub const DOCTOR: Command<Run> = Command {
     ..command("doctor", "Examines the cluster and names what is wrong", diagnose::DOCTOR)
 };
 
-pub const TOP: Command<Run> = Command {
+pub(crate) const TOP: Command<Run> = Command {
     flags: &[
         flag("by", Kind::Text, "prefix", "group by prefix, user, address or key"),
         flag("interval", Kind::Duration, "2s", "length of a sample, from 100ms to 1m"),
@@ -47,7 +47,7 @@ pub const TOP: Command<Run> = Command {
     )
 };
 
-pub const CONSOLE: Command<Run> = Command {
+pub(crate) const CONSOLE: Command<Run> = Command {
     flags: &[flag("port", Kind::Uint, "0", "port on 127.0.0.1; 0 picks a free one")],
     ..command("console", "Serves a read-only web console on loopback", diagnose::CONSOLE)
 };

@@ -5,7 +5,7 @@ use compat::cobra::{Command, Kind};
 use super::{KEYS, flag, revision, switch, text};
 use crate::{Run, kv, lease, txn, watch};
 
-pub const GET: Command<Run> = Command {
+pub(crate) const GET: Command<Run> = Command {
     group: KEYS,
     flags: &[
         flag(
@@ -45,7 +45,7 @@ pub const GET: Command<Run> = Command {
     ..Command::new("get [options] <key> [range_end]", "Reads a key or a range of keys")
 };
 
-pub const PUT: Command<Run> = Command {
+pub(crate) const PUT: Command<Run> = Command {
     group: KEYS,
     long: "Writes a key.
 
@@ -71,7 +71,7 @@ If no value is given, it is read from standard input:
     ..Command::new("put [options] <key> <value> (<value> can also be given from stdin)", "Writes a key")
 };
 
-pub const DEL: Command<Run> = Command {
+pub(crate) const DEL: Command<Run> = Command {
     group: KEYS,
     flags: &[
         switch("from-key", "select all keys greater than or equal to the given key, in byte order"),
@@ -83,7 +83,7 @@ pub const DEL: Command<Run> = Command {
     ..Command::new("del [options] <key> [range_end]", "Deletes a key or a range of keys")
 };
 
-pub const TXN: Command<Run> = Command {
+pub(crate) const TXN: Command<Run> = Command {
     group: KEYS,
     long: "Runs an atomic transaction: comparisons, then the success or failure requests.
 
@@ -98,7 +98,7 @@ otherwise.",
     )
 };
 
-pub const COMPACTION: Command<Run> = Command {
+pub(crate) const COMPACTION: Command<Run> = Command {
     group: KEYS,
     flags: &[switch(
         "physical",
@@ -111,7 +111,7 @@ pub const COMPACTION: Command<Run> = Command {
     )
 };
 
-pub const WATCH: Command<Run> = Command {
+pub(crate) const WATCH: Command<Run> = Command {
     group: KEYS,
     flags: &[
         switch("interactive", "read watch requests from standard input, one per line").letter('i'),
@@ -127,7 +127,7 @@ pub const WATCH: Command<Run> = Command {
     )
 };
 
-pub const LEASE: Command<Run> = Command {
+pub(crate) const LEASE: Command<Run> = Command {
     group: KEYS,
     commands: &[
         Command {

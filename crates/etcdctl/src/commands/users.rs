@@ -5,7 +5,7 @@ use compat::cobra::{Command, Flag, Kind};
 use super::{AUTHENTICATION, flag, switch, text};
 use crate::{Run, auth};
 
-pub const AUTH: Command<Run> = Command {
+pub(crate) const AUTH: Command<Run> = Command {
     group: AUTHENTICATION,
     commands: &[
         Command {
@@ -24,7 +24,7 @@ pub const AUTH: Command<Run> = Command {
     ..Command::new("auth <enable or disable>", "Manages authentication")
 };
 
-pub const USER: Command<Run> = Command {
+pub(crate) const USER: Command<Run> = Command {
     group: AUTHENTICATION,
     commands: &[
         Command {
@@ -80,7 +80,7 @@ pub const USER: Command<Run> = Command {
     ..Command::new("user <subcommand>", "Manages users")
 };
 
-pub const ROLE: Command<Run> = Command {
+pub(crate) const ROLE: Command<Run> = Command {
     group: AUTHENTICATION,
     commands: &[
         Command {

@@ -20,7 +20,7 @@ use super::{peer_ports, verify};
 use crate::exit::Exit;
 
 /// The time between the two scrapes, whose difference shows the current activity.
-pub const WINDOW: Duration = Duration::from_secs(2);
+pub(crate) const WINDOW: Duration = Duration::from_secs(2);
 const SAMPLE: Duration = Duration::from_secs(1);
 /// The pause between pairs of pings. It does not divide a second, so the pings narrow down when the `Date` header
 /// changes.
@@ -40,7 +40,7 @@ fn unix_ms(time: SystemTime) -> i64 {
 }
 
 /// A zero `window` takes one scrape.
-pub async fn examine(members: &Members, window: Duration) -> Evidence {
+pub(crate) async fn examine(members: &Members, window: Duration) -> Evidence {
     // If a member stops meanwhile, the evidence from before and after is inconsistent, so collect it again.
     let is_interrupted = Cell::new(false);
     let evidence = examine_once(members, window, &is_interrupted).await;
@@ -55,7 +55,7 @@ pub async fn examine(members: &Members, window: Duration) -> Evidence {
 ///
 /// # Errors
 /// A member has rejected the password.
-pub async fn examine_patiently(members: &mut Members, window: Duration) -> Result<Evidence, Exit> {
+pub(crate) async fn examine_patiently(members: &mut Members, window: Duration) -> Result<Evidence, Exit> {
     let mut evidence = examine(members, window).await;
     // Without a quorum, no timeout is long enough for a login.
     let has_quorum = evidence
@@ -146,7 +146,7 @@ fn is_overloaded(probe: &Probe) -> bool {
 }
 
 /// Adds who causes the traffic. Sampling costs each request a lock, so it is only for findings that need it.
-pub async fn add_traffic(members: &Members, evidence: &mut Evidence) {
+pub(crate) async fn add_traffic(members: &Members, evidence: &mut Evidence) {
     let endpoints = members.endpoints();
     let sample = async |probe: &mut Probe| {
         let is_member = probe.status.is_some() && probe.report.is_some() && !probe.is_intermediary();
@@ -190,8 +190,7 @@ struct Examination<'c> {
 }
 
 fn is_tls_error(error: &str) -> bool {
-    !error.starts_with(doctor::evidence::WAITING)
-        && ["tls: ", "x509: ", "fatal alert"].iter().any(|mark| error.contains(mark))
+    !error.starts_with(doctor::WAITING) && ["tls: ", "x509: ", "fatal alert"].iter().any(|mark| error.contains(mark))
 }
 
 impl Examination<'_> {

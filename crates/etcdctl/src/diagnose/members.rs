@@ -12,7 +12,7 @@ use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
 use api::{ClusterId, Code, Error, MemberId, STARTING_MARK, Status};
 use bytes::Bytes;
 use client::Client;
-use dial::{Connector as _, http1};
+use dial::Connector as _;
 use futures_util::future::{Either, join_all, select, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Limited};
@@ -30,9 +30,9 @@ const GRACE: Duration = Duration::from_millis(150);
 const MAX_BODY_BYTES: usize = 32 << 20;
 /// How long a gRPC call runs before HTTP is tried too.
 const HTTP_DELAY: Duration = Duration::from_millis(500);
-pub const NO_RESPONSE: &str = "no response in time";
+pub(crate) const NO_RESPONSE: &str = "no response in time";
 
-pub struct Members {
+pub(crate) struct Members {
     settings: Settings,
     timeout: Duration,
     is_patient: bool,
@@ -46,20 +46,20 @@ pub struct Members {
 }
 
 #[derive(Default)]
-pub struct MemberList {
+pub(crate) struct MemberList {
     pub cluster_id: String,
     pub members: Vec<MemberInfo>,
 }
 
 /// An endpoint at which a member may respond.
-pub struct Candidate {
+pub(crate) struct Candidate {
     pub name: String,
     /// The ID of the member that advertises this endpoint.
     pub advertised_by: Option<String>,
     pub connection: Result<Rc<Connection>, String>,
 }
 
-pub struct Connection {
+pub(crate) struct Connection {
     /// The endpoint's URL, without credentials.
     pub name: String,
     pub client: Client,
@@ -69,12 +69,12 @@ pub struct Connection {
     pub responders: super::responders::ResponderCache,
     endpoint: dial::Endpoint,
     dialler: Dialler,
-    http: http1::Pool<String>,
+    http: dial::Pool<String>,
     timeout: Duration,
 }
 
 /// Describes a failed call for an operator, without gRPC's wrapping.
-pub fn explain(error: &Status) -> String {
+pub(crate) fn explain(error: &Status) -> String {
     let transport = error
         .message
         .split_once("transport: ")
@@ -96,7 +96,7 @@ pub fn explain(error: &Status) -> String {
 
 /// The result of a gRPC call, or of an HTTP request if the call fails or is slower. A member that is starting responds only
 /// to HTTP.
-pub async fn or_by_http<T>(
+pub(crate) async fn or_by_http<T>(
     call: impl Future<Output = Option<T>>,
     request: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
@@ -114,7 +114,7 @@ pub async fn or_by_http<T>(
 
 impl Connection {
     /// The response to a GET, whatever its status.
-    pub async fn get(&self, path: &str) -> Result<http::Response<Bytes>, String> {
+    pub(crate) async fn get(&self, path: &str) -> Result<http::Response<Bytes>, String> {
         // etcd ignores the query.
         let target = if path.contains('?') {
             path.to_owned()
@@ -139,14 +139,14 @@ impl Connection {
             .unwrap_or_else(|_| Err(NO_RESPONSE.to_owned()))
     }
 
-    pub async fn get_body(&self, path: &str) -> Result<Bytes, String> {
+    pub(crate) async fn get_body(&self, path: &str) -> Result<Bytes, String> {
         let response = self.get(path).await?;
         if response.status().is_success() {
             Ok(response.into_body())
         } else if response.headers().contains_key(api::STATE_HEADER) {
             Err(format!(
                 "{}{}",
-                doctor::evidence::WAITING,
+                doctor::WAITING,
                 String::from_utf8_lossy(response.body()).trim_end()
             ))
         } else {
@@ -154,12 +154,12 @@ impl Connection {
         }
     }
 
-    pub async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+    pub(crate) async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
         serde_json::from_slice(&self.get_body(path).await?).map_err(|error| error.to_string())
     }
 
     /// The kernel accepts connections for a process that does not run, but not for a host that is off.
-    pub async fn accepts_connections(&self) -> Option<bool> {
+    pub(crate) async fn accepts_connections(&self) -> Option<bool> {
         match tokio::time::timeout(self.timeout / 2, dial::open(&self.endpoint.target)).await {
             Ok(Ok(_)) => Some(true),
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => None,
@@ -167,7 +167,7 @@ impl Connection {
         }
     }
 
-    pub async fn certificate_validity(&self) -> Option<std::ops::Range<i64>> {
+    pub(crate) async fn certificate_validity(&self) -> Option<std::ops::Range<i64>> {
         tokio::time::timeout(self.timeout, self.dialler.server_validity(&self.endpoint))
             .await
             .ok()?
@@ -177,7 +177,7 @@ impl Connection {
 impl Members {
     /// # Errors
     /// The endpoints or the TLS files cannot be used.
-    pub fn new(context: &Context, settings: Settings) -> Result<Members, Exit> {
+    pub(crate) fn new(context: &Context, settings: Settings) -> Result<Members, Exit> {
         settings.client(&settings.endpoints, "etcd-client")?;
         for endpoint in &settings.endpoints {
             if let dial::Target::Unusable(reason) = settings.endpoint(endpoint).target {
@@ -198,7 +198,7 @@ impl Members {
     }
 
     /// Takes four times the timeout from now on. Returns false if it has already.
-    pub fn become_patient(&mut self) -> bool {
+    pub(crate) fn become_patient(&mut self) -> bool {
         if std::mem::replace(&mut self.is_patient, true) {
             return false;
         }
@@ -207,21 +207,21 @@ impl Members {
         true
     }
 
-    pub fn has_login_timed_out(&self) -> bool {
+    pub(crate) fn has_login_timed_out(&self) -> bool {
         matches!(&*self.login.borrow(), Some(Err(error)) if error.code == Code::DeadlineExceeded)
     }
 
-    pub fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// `None` if no endpoint uses TLS and no TLS flag is set.
-    pub fn tls_config(&self) -> Option<&dial::tls::ClientConfig> {
+    pub(crate) fn tls_config(&self) -> Option<&dial::ClientConfig> {
         self.settings.security.config.get()
     }
 
     /// As [`explain`], but reports the login error if that is why the call had no user.
-    pub fn explain(&self, error: &Status) -> String {
+    pub(crate) fn explain(&self, error: &Status) -> String {
         match &*self.login.borrow() {
             Some(Err(cause)) if error.is(Error::UserEmpty) => format!("cannot log in: {}", explain(cause)),
             _ => explain(error),
@@ -230,7 +230,7 @@ impl Members {
 
     /// # Errors
     /// A member has rejected the password. Other failures to log in may be what is being diagnosed.
-    pub fn check_login(&self) -> Result<(), Exit> {
+    pub(crate) fn check_login(&self) -> Result<(), Exit> {
         match &*self.login.borrow() {
             Some(Err(error)) if error.is(Error::AuthFailed) => Err(error.clone().into()),
             _ => Ok(()),
@@ -257,7 +257,7 @@ impl Members {
     }
 
     /// Another client of an endpoint, with a connection of its own.
-    pub fn reconnect(&self, connection: &Connection) -> Result<Client, String> {
+    pub(crate) fn reconnect(&self, connection: &Connection) -> Result<Client, String> {
         self.new_client(&connection.endpoint)
     }
 
@@ -280,7 +280,7 @@ impl Members {
             is_proxy: Cell::default(),
             responders: RefCell::default(),
             dialler: http_dialler.clone(),
-            http: http1::Pool::new(4, move || http_dialler.connect(&target)),
+            http: dial::Pool::new(4, move || http_dialler.connect(&target)),
             endpoint,
             timeout: self.timeout,
         });
@@ -340,7 +340,7 @@ impl Members {
     }
 
     /// The given endpoints, then the other advertised ones.
-    pub fn endpoints(&self) -> Vec<Candidate> {
+    pub(crate) fn endpoints(&self) -> Vec<Candidate> {
         let known = self.known.borrow();
         let advertised = known
             .iter()
@@ -374,7 +374,7 @@ impl Members {
     }
 
     /// Logs in, and takes the member list of the cluster that most endpoints belong to. Empty if none responds.
-    pub async fn discover(&self) -> MemberList {
+    pub(crate) async fn discover(&self) -> MemberList {
         let fetch_list = async |(n, connection)| Some((n, self.list_at(connection).await.ok()?));
         let pending: FuturesUnordered<_> = self.connections().into_iter().enumerate().map(fetch_list).collect();
         let mut responses = pending.filter_map(std::future::ready);
@@ -395,7 +395,7 @@ impl Members {
     }
 
     /// The member list of the first of these endpoints to return one for this cluster. Empty if none does.
-    pub async fn list_from(&self, endpoints: &[&str], cluster_id: &str) -> Vec<MemberInfo> {
+    pub(crate) async fn list_from(&self, endpoints: &[&str], cluster_id: &str) -> Vec<MemberInfo> {
         for connection in self.connections().into_iter().filter(|it| endpoints.contains(&&*it.name)) {
             if let Ok(list) = self.list_at(connection).await
                 && list.cluster_id == cluster_id
@@ -423,7 +423,7 @@ impl Members {
     }
 
     /// A client of the first member to respond.
-    pub async fn any_client(&self) -> Result<Client, String> {
+    pub(crate) async fn any_client(&self) -> Result<Client, String> {
         let (cluster_id, endpoints) = (self.discover().await.cluster_id, self.endpoints());
         let ((_, client), _) =
             select_ok(endpoints.iter().map(|endpoint| Box::pin(self.identify(endpoint, &cluster_id)))).await?;
@@ -431,7 +431,7 @@ impl Members {
     }
 
     /// Each member's name, with one client of it or the reason why there is none. Other endpoints that fail have no name.
-    pub async fn clients(&self) -> Vec<(String, Result<Client, String>)> {
+    pub(crate) async fn clients(&self) -> Vec<(String, Result<Client, String>)> {
         let (list, endpoints) = (self.discover().await, self.endpoints());
         let results = join_all(endpoints.iter().map(|endpoint| self.identify(endpoint, &list.cluster_id))).await;
         let errors = |by: Option<String>| {

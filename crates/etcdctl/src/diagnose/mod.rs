@@ -17,7 +17,7 @@ use std::path::Path;
 
 use compat::errno;
 use doctor::Evidence;
-use etcdutl::print::shell_word;
+use etcdutl::shell_word;
 
 use crate::exit::{ARGUMENTS, ERROR, Exit};
 use crate::print::{self, Format};
@@ -25,14 +25,14 @@ use crate::settings::Settings;
 use crate::signals::{TERMINATION_SIGNALS, any_of};
 use crate::{Context, Run};
 
-pub use members::Members;
-pub use ok_to_stop::{OK_TO_STOP, examine_with_current_list};
-pub use top::TOP;
+pub(crate) use members::Members;
+pub(crate) use ok_to_stop::{OK_TO_STOP, examine_with_current_list};
+pub(crate) use top::TOP;
 
 /// Exit statuses up to 2 are verdicts. This one means that there is none, as in a Nagios plugin.
 const NO_VERDICT: i32 = 3;
 
-pub const DOCTOR: Run = |context| {
+pub(crate) const DOCTOR: Run = |context| {
     Box::pin(async {
         let no_verdict =
             |exit: Exit| Exit::new(if exit.status == ARGUMENTS { ARGUMENTS } else { NO_VERDICT }, exit.message);
@@ -42,7 +42,7 @@ pub const DOCTOR: Run = |context| {
         }
     })
 };
-pub const CONSOLE: Run = |context| Box::pin(console(context));
+pub(crate) const CONSOLE: Run = |context| Box::pin(console(context));
 
 async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
     let file = |flag: &str| match context.flags.text(flag) {
@@ -78,7 +78,7 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
     }
     let output = output::Output {
         diagnosis: &diagnosis,
-        certificates: doctor::certificates::certificates(&evidence),
+        certificates: doctor::certificates(&evidence),
     };
     match printer.format {
         Format::Json => print::out(output.json().as_bytes()),

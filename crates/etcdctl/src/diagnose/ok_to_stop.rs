@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use doctor::Evidence;
-use doctor::stopping::{self, Refusal};
+use doctor::{Evidence, StopRefusal};
 
 use super::examine;
 use super::members::Members;
@@ -14,7 +13,7 @@ use crate::{Context, Run};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub const OK_TO_STOP: Run = |context| Box::pin(ok_to_stop(context));
+pub(crate) const OK_TO_STOP: Run = |context| Box::pin(ok_to_stop(context));
 
 async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
     let mut names: Vec<String> = (0..context.arguments.len()).map(|at| context.text(at)).collect::<Result<_, _>>()?;
@@ -41,27 +40,29 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
         // A member can stall for a few seconds just as its pod is deleted. Kubernetes stops the pod as soon as this
         // command ends, so giving up would skip the check.
         let failure = if lacks_own_name && waits {
-            evidence.probes.first().and_then(stopping::inconclusive_failure)
+            evidence.probes.first().and_then(doctor::inconclusive_failure)
         } else {
             None
         };
         let (subject, verdict) = if let Some(failure) = failure {
             let reason = format!("the member at the endpoint is unknown ({})", compat::strconv::printable(failure));
-            ("the member".to_owned(), Err(Refusal::NotNow(reason)))
+            ("the member".to_owned(), Err(StopRefusal::NotNow(reason)))
         } else {
             if std::mem::take(&mut lacks_own_name) {
                 names.push(own_name(&evidence)?);
             }
-            (compat::strconv::printable(&names.join(", ")), stopping::check(&evidence, &names))
+            (compat::strconv::printable(&names.join(", ")), doctor::check_stop(&evidence, &names))
         };
         let reason = match verdict {
             Ok(remaining) => {
                 print::out(format!("OK to stop {subject}: {remaining}.\n").as_bytes());
                 return Ok(());
             }
-            Err(Refusal::Argument(reason)) => return Err(Exit::arguments(reason)),
-            Err(Refusal::Never(reason)) => return Err(Exit::new(ERROR, format!("do not stop {subject}: {reason}"))),
-            Err(Refusal::NotNow(reason)) => reason,
+            Err(StopRefusal::Argument(reason)) => return Err(Exit::arguments(reason)),
+            Err(StopRefusal::Never(reason)) => {
+                return Err(Exit::new(ERROR, format!("do not stop {subject}: {reason}")));
+            }
+            Err(StopRefusal::NotNow(reason)) => reason,
         };
         if !waits || !timeout.is_zero() && started.elapsed() >= timeout {
             return Err(Exit::new(
@@ -81,8 +82,8 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
 ///
 /// # Errors
 /// The login failed.
-pub async fn examine_with_current_list(members: &mut Members) -> Result<Evidence, Exit> {
-    let mut evidence = examine::examine_patiently(members, stopping::WINDOW).await?;
+pub(crate) async fn examine_with_current_list(members: &mut Members) -> Result<Evidence, Exit> {
+    let mut evidence = examine::examine_patiently(members, doctor::STOP_WINDOW).await?;
     if !evidence.hash_error.is_empty() {
         members.hashes.take();
     }

@@ -3,23 +3,22 @@
 use std::collections::BTreeMap;
 
 use compat::gojson;
-use doctor::Diagnosis;
-use doctor::certificates::CertificateSummary;
+use doctor::{CertificateSummary, Diagnosis};
 
 #[derive(serde::Serialize)]
-pub struct Output<'d> {
+pub(crate) struct Output<'d> {
     #[serde(flatten)]
     pub diagnosis: &'d Diagnosis,
     pub certificates: Vec<CertificateSummary>,
 }
 
 impl Output<'_> {
-    pub fn json(&self) -> String {
+    pub(crate) fn json(&self) -> String {
         gojson::encode(self) + "\n"
     }
 
     /// Members with equal files share a line.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut lines: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for it in &self.certificates {
             let expiry = ::backup::Moment {

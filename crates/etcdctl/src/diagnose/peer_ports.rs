@@ -10,9 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::pb::quorate::MemberInfo;
-use dial::Endpoint;
-use dial::tls::{ClientConfig, InsecureServerVerifier};
-use doctor::evidence::{PeerAccess, PeerPort};
+use dial::{ClientConfig, Endpoint, InsecureServerVerifier};
+use doctor::{PeerAccess, PeerPort};
 use futures_util::future::join_all;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::sign::CertifiedKey;
@@ -26,10 +25,10 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(300);
 const MAX_HEAD_BYTES: usize = 16 << 10;
 
 /// The last result for each URL, and its time.
-pub type PeerPortCache = RefCell<HashMap<String, (Instant, PeerPort)>>;
+pub(crate) type PeerPortCache = RefCell<HashMap<String, (Instant, PeerPort)>>;
 
 /// Tries all `https` peer URLs at once, for at most `timeout`. Empty without a client certificate.
-pub async fn try_all(members: &Members, list: &MemberList, timeout: Duration) -> Vec<PeerPort> {
+pub(crate) async fn try_all(members: &Members, list: &MemberList, timeout: Duration) -> Vec<PeerPort> {
     let has_certificate = |config: &&ClientConfig| config.client_auth_cert_resolver.has_certs();
     let Some(config) = members.tls_config().filter(has_certificate).filter(|_| !timeout.is_zero()) else {
         return Vec::new();
@@ -95,7 +94,7 @@ async fn try_port(config: &ClientConfig, cluster_id: &str, port: &mut PeerPort) 
     config.client_auth_cert_resolver = request.clone();
     // A resumed session asks for no certificate.
     config.resumption = Resumption::disabled();
-    let name = dial::tls::name(&endpoint.server_name()).map_err(io::Error::other)?;
+    let name = dial::server_name(&endpoint.server_name()).map_err(io::Error::other)?;
     let mut tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
 
     let response = get_members(&endpoint, &mut tls, &request).await;

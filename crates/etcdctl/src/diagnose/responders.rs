@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use api::{ClusterId, MemberId};
 use client::Client;
-use doctor::evidence::Identity;
+use doctor::Identity;
 use futures_util::future::join_all;
 
 use super::members::{Connection, Members};
@@ -18,17 +18,17 @@ const SAMPLED_CONNECTIONS: usize = 7;
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The last sample, and its time.
-pub type ResponderCache = RefCell<Option<(Instant, Responders)>>;
+pub(crate) type ResponderCache = RefCell<Option<(Instant, Responders)>>;
 
 #[derive(Clone, Default)]
-pub struct Responders {
+pub(crate) struct Responders {
     /// The cluster's ID, by the member's.
     pub clusters: BTreeMap<String, String>,
     pub identities: BTreeSet<Identity>,
 }
 
 /// How the server lists itself. `None` for a learner, a gRPC proxy, or without permission.
-pub async fn identity(client: &Client) -> Option<Identity> {
+pub(crate) async fn identity(client: &Client) -> Option<Identity> {
     let list = client.member_list(&MemberListRequest { linearizable: false }).await.ok()?;
     let id = list.header?.member_id;
     let own = list
@@ -43,7 +43,7 @@ pub async fn identity(client: &Client) -> Option<Identity> {
 }
 
 /// The servers that new connections to an endpoint lead to, if there are several.
-pub async fn sample(members: &Members, connection: &Connection) -> Responders {
+pub(crate) async fn sample(members: &Members, connection: &Connection) -> Responders {
     let known = connection.responders.take().filter(|(at, _)| at.elapsed() < SAMPLE_LIFETIME);
     let (at, responders) = match known {
         Some(known) => known,

@@ -44,7 +44,7 @@ enum Next {
     Quit,
 }
 
-pub async fn run(members: &Members, query: Query) -> Result<(), Exit> {
+pub(crate) async fn run(members: &Members, query: Query) -> Result<(), Exit> {
     let result = async { interact(&mut ratatui::try_init()?, members, Screen::new(query)).await }.await;
     // The terminal may be gone.
     let _ = ratatui::try_restore();

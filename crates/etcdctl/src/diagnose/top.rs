@@ -12,7 +12,7 @@ use crate::print::{self, Format};
 use crate::settings::Settings;
 use crate::{Context, Run};
 
-pub const TOP: Run = |context| Box::pin(top(context));
+pub(crate) const TOP: Run = |context| Box::pin(top(context));
 
 async fn top(mut context: Context) -> Result<(), Exit> {
     let by = GROUPINGS.into_iter().find(|by| *by == context.flags.text("by"));

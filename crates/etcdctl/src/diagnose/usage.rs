@@ -12,10 +12,10 @@ use serde::Serialize;
 
 use super::members::{Members, explain};
 
-pub const GROUPINGS: [&str; 4] = ["prefix", "user", "address", "key"];
+pub(crate) const GROUPINGS: [&str; 4] = ["prefix", "user", "address", "key"];
 
 #[derive(Clone, Debug)]
-pub struct Query {
+pub(crate) struct Query {
     pub by: &'static str,
     pub prefix: Bytes,
     pub interval: Duration,
@@ -24,7 +24,7 @@ pub struct Query {
 /// The figures of one group. Sizes exist only when grouping by prefix.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Row {
+pub(crate) struct Row {
     pub name: String,
     pub reads_per_second: f64,
     pub writes_per_second: f64,
@@ -47,7 +47,7 @@ pub struct Row {
 
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Usage {
+pub(crate) struct Usage {
     /// Busiest first.
     pub rows: Vec<Row>,
     /// Everything that has no row.
@@ -57,7 +57,7 @@ pub struct Usage {
     pub uncounted: Vec<String>,
 }
 
-pub struct Column {
+pub(crate) struct Column {
     pub heading: &'static str,
     pub value: fn(&Row) -> Option<f64>,
     unit: Unit,
@@ -75,7 +75,7 @@ const fn column(heading: &'static str, unit: Unit, value: fn(&Row) -> Option<f64
 }
 
 /// The first [`TRAFFIC_COLUMNS`] apply to every grouping.
-pub const COLUMNS: [Column; 15] = [
+pub(crate) const COLUMNS: [Column; 15] = [
     column("READ/s", Unit::Count, |row| Some(row.reads_per_second)),
     column("WRITE/s", Unit::Count, |row| Some(row.writes_per_second)),
     column("ERROR/s", Unit::Count, |row| Some(row.errors_per_second)),
@@ -94,10 +94,10 @@ pub const COLUMNS: [Column; 15] = [
 ];
 const TRAFFIC_COLUMNS: usize = 10;
 /// Scripts read the columns of `--once` by position, so it prints these only with `--wide`.
-pub const WIDE_COLUMNS: [&str; 3] = ["ERROR/s", "WATCHERS", "LEASE/s"];
+pub(crate) const WIDE_COLUMNS: [&str; 3] = ["ERROR/s", "WATCHERS", "LEASE/s"];
 
 impl Column {
-    pub fn cell(&self, row: &Row) -> String {
+    pub(crate) fn cell(&self, row: &Row) -> String {
         let Some(value) = (self.value)(row) else { return "-".to_owned() };
         match self.unit {
             Unit::Percent => format!("{value:.0}%"),
@@ -110,7 +110,7 @@ impl Column {
 }
 
 impl Query {
-    pub fn columns(&self) -> &'static [Column] {
+    pub(crate) fn columns(&self) -> &'static [Column] {
         if self.by == "prefix" {
             &COLUMNS
         } else {
@@ -119,7 +119,7 @@ impl Query {
     }
 
     /// A row's display name.
-    pub fn label(&self, row: &Row) -> String {
+    pub(crate) fn label(&self, row: &Row) -> String {
         match (&*row.name, self.by) {
             ("", "user") => "(anonymous)".to_owned(),
             ("", "address") => "(unix socket)".to_owned(),
@@ -130,11 +130,11 @@ impl Query {
 }
 
 impl Row {
-    pub fn requests(&self) -> f64 {
+    pub(crate) fn requests(&self) -> f64 {
         self.reads_per_second + self.writes_per_second
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         COLUMNS.iter().all(|column| (column.value)(self).unwrap_or(0.0) == 0.0)
     }
 
@@ -212,7 +212,7 @@ fn combine(traffic: &[TrafficResponse], space: Option<(SpaceResponse, SpaceRespo
 
 /// # Errors
 /// No member returned a sample.
-pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
+pub(crate) async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
     let clients = members.clients().await;
     let sizes = SpaceRequest {
         prefix: query.prefix.clone(),

@@ -17,10 +17,10 @@ const HASH_LIFETIME: Duration = Duration::from_secs(60);
 const HASHED_BYTES_PER_SECOND: u64 = 50 << 20;
 
 /// The last hashes: when they were taken, of which members, and the result for each.
-pub type HashCache = RefCell<Option<(Instant, Vec<String>, Vec<Result<Hash, String>>)>>;
+pub(crate) type HashCache = RefCell<Option<(Instant, Vec<String>, Vec<Result<Hash, String>>)>>;
 
 /// Two reads at each endpoint. The second round follows the first, so it can return no older revision.
-pub async fn read_twice(endpoints: &[Candidate]) -> Vec<Vec<Read>> {
+pub(crate) async fn read_twice(endpoints: &[Candidate]) -> Vec<Vec<Read>> {
     let at = async |endpoint: &Candidate| read(endpoint.connection.as_ref().ok()?).await;
     let first = join_all(endpoints.iter().map(at)).await;
     let second = join_all(endpoints.iter().map(at)).await;
@@ -58,7 +58,7 @@ async fn read(connection: &Connection) -> Option<Read> {
 }
 
 /// Without gRPC or permission, `/health` makes the member itself read.
-pub async fn read_by_http(connection: &Connection, probe: &mut Probe) {
+pub(crate) async fn read_by_http(connection: &Connection, probe: &mut Probe) {
     let has_verdict = |read: &Read| probe.status.is_some() || read.error.is_empty() || read.error.contains("in time");
     if probe.member_id().is_none() || probe.reads.last().is_some_and(has_verdict) {
         return;
@@ -82,7 +82,7 @@ pub async fn read_by_http(connection: &Connection, probe: &mut Probe) {
 }
 
 /// Adds the hashes that the `doctor` crate asks for. `endpoints` are those of the probes, in their order.
-pub async fn add_hashes(members: &Members, endpoints: &[Candidate], evidence: &mut Evidence) {
+pub(crate) async fn add_hashes(members: &Members, endpoints: &[Candidate], evidence: &mut Evidence) {
     let plan = match doctor::plan_hashes(evidence) {
         Ok(Some(plan)) => plan,
         Ok(None) => return,

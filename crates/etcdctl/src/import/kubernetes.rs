@@ -78,7 +78,7 @@ pub(super) struct Object {
 
 impl Object {
     /// `None` if the value is encrypted at rest, or is not a Kubernetes object.
-    pub fn read(value: &[u8]) -> Option<Object> {
+    pub(crate) fn read(value: &[u8]) -> Option<Object> {
         let Some(protobuf) = value.strip_prefix(b"k8s\0") else {
             return serde_json::from_slice(value).ok();
         };
@@ -129,7 +129,7 @@ fn parts(key: &[u8]) -> Vec<&[u8]> {
 
 impl<'n> Namespace<'n> {
     /// The key of the Namespace object shows the API server's prefix. Without that key, the default is assumed.
-    pub fn detect<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
+    pub(crate) fn detect<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
         let suffix = format!("/namespaces/{name}");
         let prefixes = keys.filter_map(|key| key.strip_suffix(suffix.as_bytes()));
         Namespace {
@@ -138,11 +138,11 @@ impl<'n> Namespace<'n> {
         }
     }
 
-    pub fn is_object(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_object(&self, key: &[u8]) -> bool {
         parts(key).get(self.prefix_parts..) == Some(&[b"namespaces", self.name])
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.is_object(key)
             || matches!(parts(key).get(self.prefix_parts..), Some([_, .., name, _]) if *name == self.name)
     }

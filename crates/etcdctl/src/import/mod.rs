@@ -17,8 +17,7 @@ use api::pb::etcdserverpb::{Compare, LeaseTimeToLiveRequest, PutRequest, RangeRe
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 use client::Client;
-use etcdutl::keys::Keys;
-use etcdutl::print::printable;
+use etcdutl::{Keys, printable};
 
 use crate::exit::{ERROR, Exit};
 use crate::kv::prefix_end;
@@ -32,7 +31,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// A key is skipped after this many consecutive write conflicts.
 const MAX_CONFLICTS: usize = 100;
 
-pub const IMPORT: Run = |context| Box::pin(import(context));
+pub(crate) const IMPORT: Run = |context| Box::pin(import(context));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {

@@ -8,9 +8,8 @@ use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::watch::ReadAhead;
-use client::{Client, Watch};
-use dial::tls::Files;
+use client::{Client, ReadAhead, Watch};
+use dial::TlsFiles;
 
 use crate::exit::{ERROR, Exit};
 use crate::kv::prefix_end;
@@ -25,7 +24,7 @@ const PAGE_KEYS: i64 = 1000;
 /// One transaction of the initial copy, well below the default `--max-request-bytes`.
 const COPY_BYTES: usize = 512 << 10;
 
-pub const MAKE_MIRROR: Run = |context| Box::pin(make_mirror(context));
+pub(crate) const MAKE_MIRROR: Run = |context| Box::pin(make_mirror(context));
 
 async fn make_mirror(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "make-mirror takes one destination argument")?;
@@ -37,7 +36,7 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
         return Err(Exit::arguments(text));
     }
     let security = Security {
-        files: Files {
+        files: TlsFiles {
             cert: text("dest-cert"),
             key: text("dest-key"),
             authorities: text("dest-cacert"),

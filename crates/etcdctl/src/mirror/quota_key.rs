@@ -36,7 +36,7 @@ fn warn(reason: &str) {
 }
 
 impl QuotaKey {
-    pub fn new(source: &Client, destination: &Client, prefix: &str, new_prefix: &str) -> QuotaKey {
+    pub(crate) fn new(source: &Client, destination: &Client, prefix: &str, new_prefix: &str) -> QuotaKey {
         QuotaKey {
             source: source.clone(),
             destination: destination.clone(),
@@ -46,7 +46,7 @@ impl QuotaKey {
     }
 
     /// Writes this value of the source to the destination. `None` deletes the key.
-    pub async fn copy(&mut self, value: Option<Bytes>) {
+    pub(crate) async fn copy(&mut self, value: Option<Bytes>) {
         match self.read_destination().await {
             Ok(current) if current == value => self.copied = value,
             Ok(Some(current)) if self.copied.as_ref() != Some(&current) => {
@@ -61,7 +61,7 @@ impl QuotaKey {
     }
 
     /// Removes the mirrored quotas from the destination, so that a rejected write can be retried. Returns them.
-    pub async fn suspend(&mut self) -> Option<Bytes> {
+    pub(crate) async fn suspend(&mut self) -> Option<Bytes> {
         let current = self
             .read_destination()
             .await

@@ -19,12 +19,12 @@ impl_printable! {
 }
 
 /// Formats a member ID as etcd does: hexadecimal, without leading zeros.
-pub fn member_id(id: u64) -> String {
+pub(crate) fn member_id(id: u64) -> String {
     format!("{id:x}")
 }
 
 /// Formats an alarm as etcd does in `alarm list` and in the errors of `endpoint status`.
-pub fn alarm_text(alarm: &AlarmMember) -> String {
+pub(crate) fn alarm_text(alarm: &AlarmMember) -> String {
     format!("memberID:{}  alarm:{}", alarm.member_id, alarm_name(alarm.alarm))
 }
 
@@ -68,14 +68,14 @@ fn members_table(members: &[Member]) -> Vec<Vec<String>> {
 }
 
 impl Printer {
-    pub fn alarms(&self, response: &AlarmResponse) -> Result<(), Exit> {
+    pub(crate) fn alarms(&self, response: &AlarmResponse) -> Result<(), Exit> {
         self.response(response, |out| {
             let lines: String = response.alarms.iter().map(|alarm| alarm_text(alarm) + "\n").collect();
             out.extend_from_slice(lines.as_bytes());
         })
     }
 
-    pub fn members(&self, response: &MemberListResponse) -> Result<(), Exit> {
+    pub(crate) fn members(&self, response: &MemberListResponse) -> Result<(), Exit> {
         let rows = members_table(&response.members);
         match self.format {
             Format::Table => out(table::draw(MEMBER_COLUMNS, &rows, self.style).as_bytes()),

@@ -7,24 +7,24 @@ use super::{Fields, Format, Printer, json, member_id, out, to_stderr};
 use crate::exit::Exit;
 
 /// The `simple` form of a table: one comma-separated line per row.
-pub fn lines(rows: &[Vec<String>]) -> String {
+pub(crate) fn lines(rows: &[Vec<String>]) -> String {
     rows.iter().map(|row| row.join(", ") + "\n").collect()
 }
 
 /// The result of one endpoint's health check.
-pub struct Health {
+pub(crate) struct Health {
     pub endpoint: String,
     pub took: String,
     /// Empty if the endpoint is healthy.
     pub error: String,
 }
 
-pub struct MemberStatus {
+pub(crate) struct MemberStatus {
     pub endpoint: String,
     pub status: StatusResponse,
 }
 
-pub struct HashKv {
+pub(crate) struct HashKv {
     pub endpoint: String,
     pub hash: HashKvResponse,
 }
@@ -51,7 +51,7 @@ const STATUS_COLUMNS: &[&str] = &[
 ];
 
 impl Printer {
-    pub fn health(&self, list: &[Health]) -> Result<(), Exit> {
+    pub(crate) fn health(&self, list: &[Health]) -> Result<(), Exit> {
         match self.format {
             Format::Simple => {
                 for Health { endpoint, took, error } in list {
@@ -91,7 +91,7 @@ impl Printer {
         }
     }
 
-    pub fn status(&self, list: &[MemberStatus]) -> Result<(), Exit> {
+    pub(crate) fn status(&self, list: &[MemberStatus]) -> Result<(), Exit> {
         let rows: Vec<_> = list.iter().map(status_row).collect();
         match self.format {
             Format::Simple => out(lines(&rows).as_bytes()),
@@ -106,7 +106,7 @@ impl Printer {
         Ok(())
     }
 
-    pub fn hashes(&self, list: &[HashKv]) -> Result<(), Exit> {
+    pub(crate) fn hashes(&self, list: &[HashKv]) -> Result<(), Exit> {
         let row = |HashKv { endpoint, hash }: &HashKv| {
             vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
         };

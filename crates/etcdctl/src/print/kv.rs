@@ -50,19 +50,19 @@ fn nested(response: &impl Printable, out: &mut Fields) {
 }
 
 impl Printer {
-    pub fn range(&self, response: &RangeResponse) -> Result<(), Exit> {
+    pub(crate) fn range(&self, response: &RangeResponse) -> Result<(), Exit> {
         self.response(response, |out| self.push_range(response, out))
     }
 
-    pub fn put(&self, response: &PutResponse) -> Result<(), Exit> {
+    pub(crate) fn put(&self, response: &PutResponse) -> Result<(), Exit> {
         self.response(response, |out| self.push_put(response, out))
     }
 
-    pub fn deleted(&self, response: &DeleteRangeResponse) -> Result<(), Exit> {
+    pub(crate) fn deleted(&self, response: &DeleteRangeResponse) -> Result<(), Exit> {
         self.response(response, |out| self.push_deleted(response, out))
     }
 
-    pub fn txn(&self, response: &TxnResponse) -> Result<(), Exit> {
+    pub(crate) fn txn(&self, response: &TxnResponse) -> Result<(), Exit> {
         self.response(response, |out| self.push_txn(response, out))
     }
 
@@ -116,7 +116,7 @@ fn push_bytes(printer: &Printer, bytes: &[u8], out: &mut Vec<u8>) {
 impl Printer {
     /// # Errors
     /// The format is `table`, which watches do not support.
-    pub fn watch(&self, response: &WatchResponse) -> Result<(), Exit> {
+    pub(crate) fn watch(&self, response: &WatchResponse) -> Result<(), Exit> {
         // One write: a script that stops the watch at the progress line must not lose the response after it.
         let mut text = Vec::new();
         if !response.canceled && response.events.is_empty() {

@@ -14,7 +14,7 @@ impl_printable! {
 }
 
 /// Formats a lease ID as Go's `%016x` does: 16 characters, including any sign.
-pub fn lease_id(id: i64) -> String {
+pub(crate) fn lease_id(id: i64) -> String {
     match id < 0 {
         true => format!("-{:015x}", id.unsigned_abs()),
         false => format!("{id:016x}"),
@@ -22,7 +22,7 @@ pub fn lease_id(id: i64) -> String {
 }
 
 impl Printer {
-    pub fn lease_granted(&self, response: &LeaseGrantResponse) -> Result<(), Exit> {
+    pub(crate) fn lease_granted(&self, response: &LeaseGrantResponse) -> Result<(), Exit> {
         let LeaseGrantResponse { header, id, ttl, error } = response;
         let simple = format!("lease {} granted with TTL({ttl}s)\n", lease_id(*id));
         let json = format!("\"ID\":{id},\"TTL\":{ttl},\"Error\":{}", gojson::encode(error));
@@ -32,7 +32,7 @@ impl Printer {
         })
     }
 
-    pub fn lease_renewed(&self, response: &LeaseKeepAliveResponse) -> Result<(), Exit> {
+    pub(crate) fn lease_renewed(&self, response: &LeaseKeepAliveResponse) -> Result<(), Exit> {
         let LeaseKeepAliveResponse { header, id, ttl } = response;
         let simple = format!("lease {} keepalived with TTL({ttl})\n", lease_id(*id));
         let json = format!("\"ID\":{id},\"TTL\":{ttl}");
@@ -43,7 +43,7 @@ impl Printer {
     }
 
     /// `with_keys` is whether `--keys` was given.
-    pub fn lease_time_to_live(&self, response: &LeaseTimeToLiveResponse, with_keys: bool) -> Result<(), Exit> {
+    pub(crate) fn lease_time_to_live(&self, response: &LeaseTimeToLiveResponse, with_keys: bool) -> Result<(), Exit> {
         let LeaseTimeToLiveResponse {
             header,
             id,
@@ -73,7 +73,7 @@ impl Printer {
         })
     }
 
-    pub fn leases(&self, response: &LeaseLeasesResponse) -> Result<(), Exit> {
+    pub(crate) fn leases(&self, response: &LeaseLeasesResponse) -> Result<(), Exit> {
         let ids: Vec<i64> = response.leases.iter().map(|lease| lease.id).collect();
         let lines: String = ids.iter().map(|id| lease_id(*id) + "\n").collect();
         let simple = format!("found {} leases\n{lines}", ids.len());

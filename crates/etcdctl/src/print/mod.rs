@@ -9,9 +9,9 @@ mod endpoint;
 mod kv;
 mod lease;
 
-pub use cluster::member_id;
-pub use endpoint::{HashKv, Health, MemberStatus};
-pub use lease::lease_id;
+pub(crate) use cluster::member_id;
+pub(crate) use endpoint::{HashKv, Health, MemberStatus};
+pub(crate) use lease::lease_id;
 
 use api::pb::etcdserverpb::ResponseHeader;
 use api::pb::mvccpb::KeyValue;
@@ -21,7 +21,7 @@ use prost::Message;
 use crate::exit::{Exit, UNSUPPORTED};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     Simple,
     Fields,
     Json,
@@ -32,7 +32,7 @@ pub enum Format {
 impl Format {
     /// # Errors
     /// The format is unknown.
-    pub fn parse(text: &str) -> Result<Format, Exit> {
+    pub(crate) fn parse(text: &str) -> Result<Format, Exit> {
         Ok(match text {
             "simple" => Format::Simple,
             "fields" => Format::Fields,
@@ -56,7 +56,7 @@ impl Format {
 
 /// Prints responses in the selected format.
 #[derive(Clone, Copy, Debug)]
-pub struct Printer {
+pub(crate) struct Printer {
     pub format: Format,
     /// `--hex`: prints bytes as `\x61`, and IDs in hexadecimal.
     pub hex: bool,
@@ -66,7 +66,7 @@ pub struct Printer {
 }
 
 /// An API response that can be printed.
-pub trait Printable: Message {
+pub(crate) trait Printable: Message {
     /// The protobuf message name, such as `RangeResponse`.
     const NAME: &'static str;
 
@@ -97,7 +97,7 @@ impl Printer {
     ///
     /// # Errors
     /// The response does not support the format.
-    pub fn response<A: Printable>(&self, response: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
+    pub(crate) fn response<A: Printable>(&self, response: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
         let mut text = Vec::new();
         match self.format {
             Format::Simple => simple(&mut text),
@@ -120,13 +120,13 @@ impl Printer {
         Ok(())
     }
 
-    pub fn unsupported(&self) -> Exit {
+    pub(crate) fn unsupported(&self) -> Exit {
         Exit::new(UNSUPPORTED, format!("{} not supported as output format", self.format.name()))
     }
 }
 
 /// Encodes an API message as JSON.
-pub fn json(name: &str, message: &impl Message) -> Vec<u8> {
+pub(crate) fn json(name: &str, message: &impl Message) -> Vec<u8> {
     let kind = protojson::message(&format!("etcdserverpb.{name}"))
         .or_else(|| protojson::message(&format!("mvccpb.{name}")))
         .expect("the API has this message");
@@ -136,40 +136,40 @@ pub fn json(name: &str, message: &impl Message) -> Vec<u8> {
 }
 
 /// The `fields` format: one `"Name" : value` per line.
-pub struct Fields {
+pub(crate) struct Fields {
     pub text: String,
     hex: bool,
 }
 
 impl Fields {
-    pub fn new(hex: bool) -> Fields {
+    pub(crate) fn new(hex: bool) -> Fields {
         Fields { text: String::new(), hex }
     }
 
-    pub fn plain(&mut self, name: &str, value: impl std::fmt::Display) {
+    pub(crate) fn plain(&mut self, name: &str, value: impl std::fmt::Display) {
         fields::plain(&mut self.text, name, value);
     }
 
-    pub fn quoted(&mut self, name: &str, value: impl AsRef<[u8]>) {
+    pub(crate) fn quoted(&mut self, name: &str, value: impl AsRef<[u8]>) {
         fields::quoted(&mut self.text, name, value);
     }
 
     /// Adds a cluster or member ID.
-    pub fn id(&mut self, name: &str, id: u64) {
+    pub(crate) fn id(&mut self, name: &str, id: u64) {
         match self.hex {
             true => self.plain(name, format!("{id:x}")),
             false => self.plain(name, id),
         }
     }
 
-    pub fn lease(&mut self, name: &str, id: i64) {
+    pub(crate) fn lease(&mut self, name: &str, id: i64) {
         match self.hex {
             true => self.plain(name, lease_id(id)),
             false => self.plain(name, id),
         }
     }
 
-    pub fn header(&mut self, header: Option<&ResponseHeader>) {
+    pub(crate) fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.cloned().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
@@ -180,7 +180,7 @@ impl Fields {
         self.plain("RaftTerm", header.raft_term);
     }
 
-    pub fn kv(&mut self, prefix: &str, kv: &KeyValue) {
+    pub(crate) fn kv(&mut self, prefix: &str, kv: &KeyValue) {
         self.quoted(&format!("{prefix}Key"), &kv.key);
         self.plain(&format!("{prefix}CreateRevision"), kv.create_revision);
         self.plain(&format!("{prefix}ModRevision"), kv.mod_revision);
@@ -191,7 +191,7 @@ impl Fields {
 }
 
 /// Writes to stdout, and exits with an error if that fails, so that a script never takes partial output for success.
-pub fn out(bytes: &[u8]) {
+pub(crate) fn out(bytes: &[u8]) {
     if let Err(error) = output::to_stdout(bytes) {
         to_stderr(&format!("Error: write /dev/stdout: {}\n", compat::errno::reason(&error)));
         std::process::exit(crate::exit::ERROR);
@@ -199,11 +199,11 @@ pub fn out(bytes: &[u8]) {
 }
 
 /// Prints on another thread, so that a full pipe stops no stream and no lease renewal.
-pub async fn without_blocking<T: Send + 'static>(print: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn without_blocking<T: Send + 'static>(print: impl FnOnce() -> T + Send + 'static) -> T {
     let printed = tokio::task::spawn_blocking(print).await;
     printed.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-pub fn to_stderr(text: &str) {
+pub(crate) fn to_stderr(text: &str) {
     output::to_stderr(text.as_bytes());
 }

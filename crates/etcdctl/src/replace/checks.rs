@@ -11,12 +11,12 @@ const MIN_ID_DIGITS: usize = 12;
 
 /// Whether an unknown member may have been removed already, which usually leaves an even number of voters. Otherwise
 /// its name is more likely mistyped.
-pub fn may_be_removed(members: &[Member]) -> bool {
+pub(crate) fn may_be_removed(members: &[Member]) -> bool {
     members.iter().filter(|member| !member.is_learner).count() % 2 == 0
 }
 
 /// Rejects arguments that are more likely a mistake than the resumption of an interrupted replacement.
-pub fn check_arguments(
+pub(crate) fn check_arguments(
     members: &[Member],
     pair: &Pair<'_>,
     target: &str,
@@ -55,7 +55,13 @@ pub fn check_arguments(
 }
 
 /// The remaining steps, for `--dry-run`.
-pub fn plan(old: Option<&Member>, new: Option<&Member>, removes_first: bool, name: &str, urls: &[String]) -> String {
+pub(crate) fn plan(
+    old: Option<&Member>,
+    new: Option<&Member>,
+    removes_first: bool,
+    name: &str,
+    urls: &[String],
+) -> String {
     let remove = old.map(|old| format!("remove {}", display_name(old)));
     let (first, last) = if removes_first { (remove, None) } else { (None, remove) };
     let add = new.is_none().then(|| format!("add {name} as a learner at {}", urls.join(",")));

@@ -6,7 +6,7 @@
 //! as unhealthy. That is safe, because it is not part of the working quorum.
 
 mod checks;
-pub mod prune;
+pub(crate) mod prune;
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to retry a change. Members reject changes until they have been connected to each other for five seconds.
 const UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub const MEMBER_REPLACE: Run = |context| Box::pin(member_replace(context));
+pub(crate) const MEMBER_REPLACE: Run = |context| Box::pin(member_replace(context));
 
 async fn member_replace(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "member name or ID is not provided")?;
@@ -339,7 +339,7 @@ impl Replacement {
     }
 }
 
-pub fn print_line(line: &str) {
+pub(crate) fn print_line(line: &str) {
     print::out(format!("{line}\n").as_bytes());
 }
 

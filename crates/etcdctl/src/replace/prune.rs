@@ -14,7 +14,7 @@ use crate::{Context, Run};
 /// For each member. Members reject changes until they have been connected to each other for five seconds.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const MEMBER_PRUNE: Run = |context| Box::pin(member_prune(context));
+pub(crate) const MEMBER_PRUNE: Run = |context| Box::pin(member_prune(context));
 
 async fn member_prune(mut context: Context) -> Result<(), Exit> {
     if context.arguments.is_empty() {
@@ -43,7 +43,7 @@ async fn member_prune(mut context: Context) -> Result<(), Exit> {
 ///
 /// # Errors
 /// Fewer than `min_voters` would remain, one of them is unhealthy, or the cluster keeps refusing.
-pub async fn prune(session: &Session, urls: &[String], min_voters: u64) -> Result<Vec<String>, Exit> {
+pub(crate) async fn prune(session: &Session, urls: &[String], min_voters: u64) -> Result<Vec<String>, Exit> {
     let (mut deadline, mut removed) = (Instant::now() + TIMEOUT, Vec::new());
     loop {
         match remove_one(session, urls, min_voters).await? {

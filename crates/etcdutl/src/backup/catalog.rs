@@ -3,11 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::backup::marks::{Mark, Match};
-use ::backup::name::format_millis;
-use ::backup::object::{FORMAT, Point, Relation};
-use ::backup::segment::is_request;
-use ::backup::{History, HistoryName, Target};
+use ::backup::{FORMAT, History, HistoryName, Mark, Match, Point, Relation, Target, format_millis, is_request};
 use api::pb::raftpb::Entry;
 
 use super::download::{self, Unreadable};
@@ -17,14 +13,14 @@ use crate::Failure;
 /// At most this many segments of each history are compared to show that two record the same Raft log.
 const COMPARED_SEGMENTS: usize = 8;
 
-pub struct Catalog {
+pub(crate) struct Catalog {
     pub target: Target,
     /// Every history of the target, also if the URL names one. Oldest first.
     pub all: Vec<History>,
 }
 
 /// A history and a restore point in it. `until` is never a time: that has been resolved to a Raft index.
-pub struct Selection {
+pub(crate) struct Selection {
     pub target: Target,
     pub history: History,
     pub until: Until,
@@ -33,7 +29,7 @@ pub struct Selection {
 }
 
 impl Catalog {
-    pub fn open(target: Target) -> Result<Catalog, Failure> {
+    pub(crate) fn open(target: Target) -> Result<Catalog, Failure> {
         let all = History::list_all(&target.with_history(None)).map_err(target_error)?;
         let catalog = Catalog { target, all };
         let histories = catalog.histories();
@@ -49,7 +45,7 @@ impl Catalog {
     }
 
     /// The histories that the URL refers to and that hold data.
-    pub fn histories(&self) -> Vec<&History> {
+    pub(crate) fn histories(&self) -> Vec<&History> {
         let is_named = |history: &&History| self.target.history().is_none_or(|name| name == history.name);
         self.all
             .iter()
@@ -58,7 +54,7 @@ impl Catalog {
             .collect()
     }
 
-    pub fn select(&self, until: Until) -> Result<Selection, Failure> {
+    pub(crate) fn select(&self, until: Until) -> Result<Selection, Failure> {
         let histories = self.histories();
         if !are_related(&histories) {
             return Err(self.ambiguous("it holds unrelated histories", &histories));
@@ -253,7 +249,7 @@ impl Catalog {
         Failure::new(format!("{}: {reason}", self.target)).advise(advice)
     }
 
-    pub fn describe(&self, histories: &[&History]) -> String {
+    pub(crate) fn describe(&self, histories: &[&History]) -> String {
         let (target, parameters) = (&self.target, self.target.parameters());
         let line = |history: &&History| format!("  {target}/{}{parameters}: {}", history.name, list::summary(history));
         format!("The backup holds:\n{}", histories.iter().map(line).collect::<Vec<_>>().join("\n"))

@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
-use ::backup::name::format_millis;
+use ::backup::format_millis;
 use api::Revision;
 use backend::{Bucket, RevisionKey};
 use compat::table::{self, Style};
 use compat::zap::{Level, display, field};
 use compat::{fields, gojson};
-use lifecycle::bootstrap::offline::OfflineApplier;
+use lifecycle::OfflineApplier;
 use mvcc::kv::Kv;
 use world::DynDisk;
 
@@ -79,7 +79,7 @@ impl Collector<'_> {
 ///
 /// # Errors
 /// The backup cannot be read.
-pub fn changes(
+pub fn backup_changes(
     disk: &DynDisk,
     url: &str,
     filter: &Changes<'_>,

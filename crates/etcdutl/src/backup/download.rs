@@ -4,9 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read};
 use std::ops::ControlFlow;
 
-use ::backup::object::{SegmentObject, SnapshotObject};
-use ::backup::segment::Segment;
-use ::backup::{HistoryName, SnapshotError, Target, snapshot};
+use ::backup::{HistoryName, Segment, SegmentObject, SnapshotError, SnapshotObject, Target};
 
 use crate::Failure;
 
@@ -23,7 +21,7 @@ pub enum Unreadable {
 }
 
 impl Unreadable {
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         let (Unreadable::Missing(text) | Unreadable::Corrupt(text) | Unreadable::Fatal(text)) = self;
         text
     }
@@ -45,21 +43,21 @@ impl From<io::Error> for Unreadable {
     }
 }
 
-pub fn segment(target: &Target, history: HistoryName, object: &SegmentObject) -> Result<Segment, Unreadable> {
+pub(crate) fn segment(target: &Target, history: HistoryName, object: &SegmentObject) -> Result<Segment, Unreadable> {
     let (path, mut bytes) = (format!("{history}/{}", object.file), Vec::new());
     target.open_object(&path)?.read_to_end(&mut bytes)?;
     Segment::decode(object, &bytes).map_err(|damage| Unreadable::Corrupt(format!("{target}/{path} {damage}")))
 }
 
 /// Passes a snapshot's image to `consume` in chunks. The data is verified only when this returns `Ok`.
-pub fn snapshot(
+pub(crate) fn snapshot(
     target: &Target,
     history: HistoryName,
     object: &SnapshotObject,
     consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<(), Unreadable> {
     let path = format!("{history}/{}", object.file);
-    match snapshot::read(&mut *target.open_object(&path)?, consume) {
+    match ::backup::read_snapshot(&mut *target.open_object(&path)?, consume) {
         Ok(_) => Ok(()),
         Err(SnapshotError::Damage(damage)) => Err(Unreadable::Corrupt(format!("{target}/{path} {damage}"))),
         Err(SnapshotError::Io(error)) => Err(error.into()),
@@ -67,7 +65,7 @@ pub fn snapshot(
 }
 
 /// Passes segments to `consume` in order, while later ones are downloaded.
-pub fn segments<B>(
+pub(crate) fn segments<B>(
     target: &Target,
     history: HistoryName,
     objects: &[&SegmentObject],

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ::backup::name::format_millis;
+use ::backup::format_millis;
 use world::{DynDisk, OpenMode};
 
 use super::{Catalog, Reached, Selection, Until};
@@ -13,7 +13,7 @@ use crate::{Failure, files, restore};
 ///
 /// # Errors
 /// The file exists, or the point cannot be restored. The partial file is removed.
-pub fn export(disk: &DynDisk, url: &str, until: Until, file: &Path, logger: Logger) -> Result<String, Failure> {
+pub fn export_backup(disk: &DynDisk, url: &str, until: Until, file: &Path, logger: Logger) -> Result<String, Failure> {
     if disk.exists(file).unwrap_or(false) {
         return Err(
             Failure::new(format!("{} exists", file.display())).advise("Choose another file name, or remove this file")

@@ -1,8 +1,6 @@
 //! `backup list`: what each history can be restored to. Format 2 needs only listings, so no secret key.
 
-use ::backup::object::SegmentObject;
-use ::backup::target::ENCRYPTED;
-use ::backup::{History, Moment, Target};
+use ::backup::{ENCRYPTED, History, Moment, SegmentObject, Target};
 use compat::table::{self, Style};
 use compat::zap::{Level, field};
 use compat::{fields, gojson, sizes};
@@ -73,8 +71,8 @@ impl Row {
 ///
 /// # Errors
 /// The target cannot be read, or holds no backup.
-pub fn list(url: &str, format: Format) -> Result<String, Failure> {
-    let catalog = Catalog::open(super::open(url, log::line)?)?;
+pub fn list_backups(url: &str, format: Format) -> Result<String, Failure> {
+    let catalog = Catalog::open(super::open(url, log::log_line)?)?;
     let rows = catalog.histories().into_iter().map(|history| row(&catalog.target, history));
     let rows = rows.collect::<Result<Vec<Row>, _>>()?;
     let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
@@ -125,7 +123,7 @@ fn row(target: &Target, history: &History) -> Result<Row, Failure> {
             Ok(segment) => *time = segment.marks.last().map_or(*time, |mark| Moment::rounded_up(mark.time)),
             // An upgraded target must list without the secret key.
             Err(Unreadable::Fatal(text)) if last.file.ends_with(ENCRYPTED) => {
-                log::line(
+                log::log_line(
                     Level::Warn,
                     "showing the last snapshot's time as the end",
                     &[field("problem", text)],
@@ -152,7 +150,7 @@ fn row(target: &Target, history: &History) -> Result<Row, Failure> {
 }
 
 /// One line that helps an operator to tell histories apart.
-pub fn summary(history: &History) -> String {
+pub(crate) fn summary(history: &History) -> String {
     let (Some(first), Some((time, revision))) = (history.snapshots.first(), end(history)) else {
         return "no snapshot".to_owned();
     };
@@ -173,8 +171,7 @@ pub fn summary(history: &History) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ::backup::HistoryName;
-    use ::backup::target::Item;
+    use ::backup::{HistoryName, Item};
 
     use super::*;
 

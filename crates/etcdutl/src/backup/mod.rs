@@ -19,17 +19,16 @@ mod verify;
 
 pub(crate) use list::{end, summary};
 
-use ::backup::name::format_millis;
-use ::backup::{HistoryName, Target};
+use ::backup::{HistoryName, Target, format_millis};
 use compat::zap::{Field, Level, display, field};
 
 use crate::Failure;
 use crate::log::Logger;
 pub(crate) use catalog::{Catalog, Selection};
-pub use changes::{Changes, changes};
-pub use export::export;
-pub use list::list;
-pub use verify::{verify, verify_target};
+pub use changes::{Changes, backup_changes};
+pub use export::export_backup;
+pub use list::list_backups;
+pub use verify::{verify_backup, verify_target};
 
 /// The requested restore point of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,12 +3,9 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use ::backup::History;
-use ::backup::marks::Mark;
-use ::backup::object::{Point, SegmentObject, SnapshotObject};
-use ::backup::segment::Segment;
+use ::backup::{History, Mark, Point, Segment, SegmentObject, SnapshotObject};
 use compat::zap::{Level, field};
-use lifecycle::bootstrap::offline::OfflineApplier;
+use lifecycle::OfflineApplier;
 use world::{DynDisk, OpenMode};
 
 use super::download::{self, Unreadable};
@@ -23,10 +20,10 @@ const MAX_RELISTINGS: usize = 3;
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// Called after each entry with the database and the entry's mark. `Break` ends the replay without committing.
-pub type Visit<'v> = &'v mut dyn FnMut(&OfflineApplier, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
+pub(crate) type Visit<'v> = &'v mut dyn FnMut(&OfflineApplier, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
 
 /// Replays the selected history into the database file at `path`.
-pub struct Replay<'r> {
+pub(crate) struct Replay<'r> {
     pub selection: &'r Selection,
     pub disk: &'r DynDisk,
     pub path: &'r Path,
@@ -51,7 +48,7 @@ enum Stop {
 }
 
 /// Where a replay has ended.
-pub struct ReplayEnd {
+pub(crate) struct ReplayEnd {
     pub index: u64,
     pub revision: i64,
     pub is_interrupted: bool,
@@ -61,7 +58,7 @@ pub struct ReplayEnd {
 
 impl Selection {
     /// Creates the database of the selected restore point at `path`.
-    pub fn fetch(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<Reached, Failure> {
+    pub(crate) fn fetch(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<Reached, Failure> {
         let replay = Replay {
             selection: self,
             disk,
@@ -181,7 +178,7 @@ impl Replay<'_> {
         )))
     }
 
-    pub fn download(&self, snapshot: &SnapshotObject) -> Result<(), Unreadable> {
+    pub(crate) fn download(&self, snapshot: &SnapshotObject) -> Result<(), Unreadable> {
         let local = |error| Unreadable::Fatal(compat::errno::at_path("create", self.path, &error));
         let file = self.disk.open(self.path, OpenMode::CreateIfMissing(0o600)).map_err(local)?;
         file.set_len(0).map_err(local)?;
@@ -218,7 +215,7 @@ impl Replay<'_> {
 
     /// Applies the entries through `end`, or as far as the segments reach. `point` tracks the running hash of the
     /// file's last commit.
-    pub fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<ReplayEnd, Failure> {
+    pub(crate) fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<ReplayEnd, Failure> {
         let Selection { target, history, .. } = self.selection;
         let mut pass = Pass {
             database: OfflineApplier::open_own(self.disk, self.path).map_err(|error| failed(&error))?,

@@ -2,9 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use ::backup::marks::{self, Mark, Match, RESOLUTION};
-use ::backup::object::SegmentObject;
-use ::backup::{History, Moment, Target};
+use ::backup::{History, MARK_RESOLUTION, Mark, Match, Moment, SegmentObject, Target};
 
 use super::download::{self, Unreadable};
 
@@ -27,18 +25,18 @@ fn times(history: &History, segment: &SegmentObject) -> (u64, u64) {
     // Format 1 names no times, but the snapshots around a segment bound them.
     let before = history.snapshots.iter().rfind(|snapshot| snapshot.index < segment.first);
     let after = history.snapshots.iter().find(|snapshot| snapshot.index >= segment.last);
-    let from = before.map_or(0, |snapshot| snapshot.taken.millis().saturating_sub(RESOLUTION));
-    (from, after.map_or(u64::MAX, |snapshot| snapshot.taken.millis() + RESOLUTION))
+    let from = before.map_or(0, |snapshot| snapshot.taken.millis().saturating_sub(MARK_RESOLUTION));
+    (from, after.map_or(u64::MAX, |snapshot| snapshot.taken.millis() + MARK_RESOLUTION))
 }
 
 /// Every position in the history at which the uploader's clock showed `time`.
-pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>, Unreadable> {
+pub(crate) fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>, Unreadable> {
     let (mut matches, oldest) = (Vec::new(), history.snapshots.first().map_or(0, |snapshot| snapshot.index));
     for run in runs(history) {
         let ranges: Vec<(u64, u64)> = run.iter().map(|segment| times(history, segment)).collect();
         let spans_time = |at: usize| {
             let from = ranges[at].0.min(ranges[at.saturating_sub(1)].0);
-            from <= time && time <= ranges[at].1.saturating_add(RESOLUTION)
+            from <= time && time <= ranges[at].1.saturating_add(MARK_RESOLUTION)
         };
         // A span begins at the previous segment's last mark.
         let needed: Vec<usize> = (0..run.len())
@@ -47,7 +45,7 @@ pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>,
         for group in needed.chunk_by(|at, next| at + 1 == *next) {
             let objects = &run[group[0]..=group[group.len() - 1]];
             let marks = read_marks(target, history, objects)?;
-            let found = marks::find(&marks, time);
+            let found = ::backup::find_mark(&marks, time);
             // `backup list` shows the end in whole seconds.
             let is_end = |last: &&Mark| {
                 let in_last_second = (last.time..=Moment::rounded_up(last.time).millis()).contains(&time);
@@ -59,7 +57,7 @@ pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>,
                 // A member that was catching up may have lacked writes at its last mark.
                 is_certain: last
                     .window
-                    .is_some_and(|window| window.saturating_add(time - last.time) <= RESOLUTION),
+                    .is_some_and(|window| window.saturating_add(time - last.time) <= MARK_RESOLUTION),
             });
             matches.extend(found.into_iter().chain(end));
         }
@@ -79,7 +77,7 @@ fn read_marks(target: &Target, history: &History, objects: &[&SegmentObject]) ->
     marks.extend(undated.map(|oldest| Mark::of_format_1(oldest.taken.millis(), oldest.index)));
     let read = download::segments(target, history.name, objects, |_, segment| match segment {
         Ok(segment) => {
-            marks::append(&mut marks, segment.marks);
+            ::backup::append_mark(&mut marks, segment.marks);
             ControlFlow::Continue(())
         }
         Err(unreadable) => ControlFlow::Break(unreadable),
@@ -88,7 +86,7 @@ fn read_marks(target: &Target, history: &History, objects: &[&SegmentObject]) ->
 }
 
 /// When the entry at `index` was applied; `None` if no segment holds it.
-pub fn of_index(target: &Target, history: &History, index: u64) -> Result<Option<u64>, Unreadable> {
+pub(crate) fn of_index(target: &Target, history: &History, index: u64) -> Result<Option<u64>, Unreadable> {
     let Some(object) = history
         .segments
         .iter()

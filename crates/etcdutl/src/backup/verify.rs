@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use ::backup::object::{Point, SegmentObject};
-use ::backup::{History, Target};
+use ::backup::{History, Point, SegmentObject, Target};
 use compat::sizes;
 
 use super::download::{self, Unreadable};
@@ -16,14 +15,14 @@ use crate::{Failure, log};
 ///
 /// # Errors
 /// Objects are corrupt or missing, each listed on its own line, or the target cannot be read.
-pub fn verify(url: &str) -> Result<String, Failure> {
-    verify_target(super::open(url, log::line)?)
+pub fn verify_backup(url: &str) -> Result<String, Failure> {
+    verify_target(super::open(url, log::log_line)?)
 }
 
-/// As [`verify`], for a target that is already open.
+/// As [`verify_backup`], for a target that is already open.
 ///
 /// # Errors
-/// As [`verify`].
+/// As [`verify_backup`].
 pub fn verify_target(target: Target) -> Result<String, Failure> {
     let catalog = Catalog::open(target)?;
     let (mut intact, mut faults, mut unread) = (String::new(), Vec::new(), None);

@@ -11,21 +11,21 @@ use x509::{Authorities, Certificate, Purpose, pem};
 use x509_parser::prelude::{ParsedExtension, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(86_400);
-pub const CA_DAYS: u64 = 3650;
+pub(crate) const CA_DAYS: u64 = 3650;
 /// A certificate is valid from this long ago, because a host's clock may be behind this machine's.
 const BACKDATING: Duration = Duration::from_secs(3600);
 
 /// The port that a CA is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Client,
     Peer,
 }
 
 impl Role {
-    pub const BOTH: [Role; 2] = [Role::Client, Role::Peer];
+    pub(crate) const BOTH: [Role; 2] = [Role::Client, Role::Peer];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Role::Client => "client",
             Role::Peer => "peer",
@@ -33,7 +33,7 @@ impl Role {
     }
 
     /// The file of its trusted CAs, for hosts and clients.
-    pub fn bundle(self) -> &'static str {
+    pub(crate) fn bundle(self) -> &'static str {
         match self {
             Role::Client => "ca.pem",
             Role::Peer => "peer-ca.pem",
@@ -41,7 +41,7 @@ impl Role {
     }
 
     /// A host's certificate for it, without `.pem`.
-    pub fn host_file(self) -> &'static str {
+    pub(crate) fn host_file(self) -> &'static str {
         match self {
             Role::Client => "server",
             Role::Peer => "peer",
@@ -49,7 +49,7 @@ impl Role {
     }
 
     /// The flags that name an existing CA's certificate and key.
-    pub fn flags(self) -> [&'static str; 2] {
+    pub(crate) fn flags(self) -> [&'static str; 2] {
         match self {
             Role::Client => ["ca-cert", "ca-key"],
             Role::Peer => ["peer-ca-cert", "peer-ca-key"],
@@ -58,20 +58,20 @@ impl Role {
 }
 
 /// The operator's own CA.
-pub struct ExistingCa {
+pub(crate) struct ExistingCa {
     pub role: Role,
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
 /// Whom a certificate is for.
-pub struct Subject {
+pub(crate) struct Subject {
     pub common_name: String,
     /// Empty for a client.
     pub sans: Vec<String>,
 }
 
-pub struct Authority {
+pub(crate) struct Authority {
     /// Its certificate, and any above it. All are trusted.
     pub pem: String,
     pub expiry: i64,
@@ -84,13 +84,13 @@ pub struct Authority {
     pub has_root: bool,
 }
 
-pub fn unix_now() -> i64 {
+pub(crate) fn unix_now() -> i64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs() as i64)
 }
 
-pub fn random_bytes<const N: usize>() -> Result<[u8; N], String> {
+pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], String> {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).map_err(|_| "the kernel gave no random bytes")?;
     Ok(bytes)
@@ -100,7 +100,7 @@ fn pem_blocks(file: &[u8]) -> Vec<pem::Block> {
     pem::blocks(file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file))
 }
 
-pub fn read_key(file: &[u8]) -> Result<KeyPair, String> {
+pub(crate) fn read_key(file: &[u8]) -> Result<KeyPair, String> {
     let block = pem_blocks(file).into_iter().find(|block| block.label.ends_with("PRIVATE KEY"));
     match block.ok_or("the file has no private key in PEM")? {
         block if block.is_encrypted() => Err("the key is encrypted; decrypt a copy with openssl pkey".to_owned()),
@@ -110,7 +110,7 @@ pub fn read_key(file: &[u8]) -> Result<KeyPair, String> {
 }
 
 /// The certificates of a PEM file with their encodings. Other blocks, such as a key, are skipped.
-pub fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, String> {
+pub(crate) fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, String> {
     let blocks = pem_blocks(file).into_iter().filter(|block| block.label == "CERTIFICATE");
     let read =
         |block: pem::Block| Ok((Certificate::read(&block.content).map_err(|error| error.to_string())?, block.content));
@@ -121,7 +121,7 @@ pub fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, Str
     Ok(certificates)
 }
 
-pub fn to_pem(der: &[u8]) -> String {
+pub(crate) fn to_pem(der: &[u8]) -> String {
     let lines = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
     ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", der), lines)
 }
@@ -160,12 +160,12 @@ fn parameters(common_name: &str, sans: &[String], expiry: i64) -> Result<Certifi
     Ok(parameters)
 }
 
-pub fn days_from_now(days: u64) -> i64 {
+pub(crate) fn days_from_now(days: u64) -> i64 {
     unix_now() + (days * DAY.as_secs()) as i64
 }
 
 /// Whether one of these CAs has signed the certificate, even if that has expired since.
-pub fn has_signed(cas: &Authorities, certificate: &Certificate) -> bool {
+pub(crate) fn has_signed(cas: &Authorities, certificate: &Certificate) -> bool {
     x509::verify(
         std::slice::from_ref(certificate),
         cas,
@@ -178,7 +178,7 @@ pub fn has_signed(cas: &Authorities, certificate: &Certificate) -> bool {
 
 /// Whether a port that trusts the file `trusted` also accepts what a CA in the file `other` signs, as it does if the two
 /// share a root.
-pub fn vouches_for(trusted: &[u8], other: &[u8]) -> Result<bool, String> {
+pub(crate) fn vouches_for(trusted: &[u8], other: &[u8]) -> Result<bool, String> {
     let (own, mut cas) = (read_certificates(trusted)?, Authorities::default());
     own.iter().for_each(|(_, der)| cas.add_readable(to_pem(der).as_bytes()));
     Ok(read_certificates(other)?.into_iter().any(|(ca, _)| {
@@ -188,7 +188,7 @@ pub fn vouches_for(trusted: &[u8], other: &[u8]) -> Result<bool, String> {
 }
 
 impl Authority {
-    pub fn generate(common_name: &str) -> Result<Authority, String> {
+    pub(crate) fn generate(common_name: &str) -> Result<Authority, String> {
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
         let mut parameters = parameters(common_name, &[], days_from_now(CA_DAYS))?;
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -197,7 +197,7 @@ impl Authority {
         Authority::read(certificate.pem().as_bytes(), key)
     }
 
-    pub fn read(file: &[u8], key: KeyPair) -> Result<Authority, String> {
+    pub(crate) fn read(file: &[u8], key: KeyPair) -> Result<Authority, String> {
         let certificates = read_certificates(file)?;
         let own = certificates
             .iter()
@@ -222,7 +222,7 @@ impl Authority {
         })
     }
 
-    pub fn key(&self) -> &KeyPair {
+    pub(crate) fn key(&self) -> &KeyPair {
         &self.key
     }
 
@@ -249,7 +249,7 @@ impl Authority {
     }
 
     /// A certificate in PEM, verified as a member would verify it. It expires no later than this CA.
-    pub fn issue(&self, subject: &Subject, key: &KeyPair, days: u64) -> Result<String, String> {
+    pub(crate) fn issue(&self, subject: &Subject, key: &KeyPair, days: u64) -> Result<String, String> {
         if self.expiry <= unix_now() {
             return Err("the CA has expired".to_owned());
         }

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::Role;
 use crate::Failure;
 
-pub const FORMAT: u64 = 1;
+pub(crate) const FORMAT: u64 = 1;
 /// The directory of the administrator's files.
-pub const ADMIN: &str = "admin";
+pub(crate) const ADMIN: &str = "admin";
 const MAX_NAME_BYTES: usize = 63;
 const MAX_ZONE_BYTES: usize = 253;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Description {
+pub(crate) struct Description {
     pub format: u64,
     pub token: String,
     /// The lifetime of the certificates of hosts and clients.
@@ -34,7 +34,7 @@ pub struct Description {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Host {
+pub(crate) struct Host {
     pub name: String,
     /// A DNS name, or an IP address without brackets.
     pub address: String,
@@ -46,14 +46,14 @@ pub struct Host {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Client {
+pub(crate) struct Client {
     pub name: String,
     /// The certificate's common name. Empty for a proxy or a client of the JSON API, which log in with a token.
     pub user: String,
 }
 
 impl Client {
-    pub fn admin() -> Client {
+    pub(crate) fn admin() -> Client {
         Client {
             name: ADMIN.to_owned(),
             user: "root".to_owned(),
@@ -64,33 +64,33 @@ impl Client {
 /// The CAs of one port, which are numbered from 1. Two are trusted during a rotation.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Generations {
+pub(crate) struct Generations {
     pub oldest: u32,
     pub signing: u32,
     pub newest: u32,
 }
 
 impl Generations {
-    pub const FIRST: Generations = Generations {
+    pub(crate) const FIRST: Generations = Generations {
         oldest: 1,
         signing: 1,
         newest: 1,
     };
 
-    pub fn is_rotating(self) -> bool {
+    pub(crate) fn is_rotating(self) -> bool {
         self.oldest != self.newest
     }
 }
 
 impl Description {
-    pub fn generations(&self, role: Role) -> Generations {
+    pub(crate) fn generations(&self, role: Role) -> Generations {
         match role {
             Role::Client => self.client_ca,
             Role::Peer => self.peer_ca,
         }
     }
 
-    pub fn generations_mut(&mut self, role: Role) -> &mut Generations {
+    pub(crate) fn generations_mut(&mut self, role: Role) -> &mut Generations {
         match role {
             Role::Client => &mut self.client_ca,
             Role::Peer => &mut self.peer_ca,
@@ -98,7 +98,7 @@ impl Description {
     }
 
     /// Names are compared without case, because they become directories, perhaps on a file system that ignores it.
-    pub fn add_host(&mut self, host: Host) -> Result<(), Failure> {
+    pub(crate) fn add_host(&mut self, host: Host) -> Result<(), Failure> {
         for other in &self.hosts {
             let shared = if other.name.eq_ignore_ascii_case(&host.name) {
                 "name"
@@ -118,25 +118,25 @@ impl Description {
     }
 
     /// Whether a command has shown that the cluster exists. Its files must then form no other.
-    pub fn has_run(&self) -> bool {
+    pub(crate) fn has_run(&self) -> bool {
         self.hosts.iter().any(|host| host.joins)
     }
 
     /// Of the hosts and the clients.
-    pub fn names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.hosts
             .iter()
             .map(|host| &host.name)
             .chain(self.clients.iter().map(|client| &client.name))
     }
 
-    pub fn client_urls(&self) -> String {
+    pub(crate) fn client_urls(&self) -> String {
         let urls: Vec<String> = self.hosts.iter().map(|host| url(&host.address, self.client_port)).collect();
         urls.join(",")
     }
 }
 
-pub fn url(address: &str, port: u16) -> String {
+pub(crate) fn url(address: &str, port: u16) -> String {
     if address.contains(':') {
         format!("https://[{address}]:{port}")
     } else {
@@ -149,7 +149,7 @@ fn invalid(argument: &str, reason: &str) -> Failure {
 }
 
 /// A name becomes a directory, a part of `--initial-cluster`, and a word in commands.
-pub fn check_name(argument: &str, name: &str) -> Result<(), Failure> {
+pub(crate) fn check_name(argument: &str, name: &str) -> Result<(), Failure> {
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if is_plain && name.len() <= MAX_NAME_BYTES && name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Ok(());
@@ -161,7 +161,7 @@ pub fn check_name(argument: &str, name: &str) -> Result<(), Failure> {
 }
 
 /// A user's name can also be like `me@example.com` or `system:node`.
-pub fn check_client_name(name: &str) -> Result<(), Failure> {
+pub(crate) fn check_client_name(name: &str) -> Result<(), Failure> {
     check_name(name, &name.replace(['@', ':'], "-"))
 }
 
@@ -197,7 +197,7 @@ fn parse_address(argument: &str, text: &str) -> Result<String, Failure> {
 }
 
 /// Parses `NAME=ADDRESS` arguments. One may hold several, separated by commas, as `--initial-cluster` does.
-pub fn parse_hosts(arguments: &[String]) -> Result<Vec<Host>, Failure> {
+pub(crate) fn parse_hosts(arguments: &[String]) -> Result<Vec<Host>, Failure> {
     let parse = |argument: &str| {
         let (name, address) = argument
             .split_once('=')
@@ -220,7 +220,7 @@ fn host_named<'h>(hosts: &'h mut [Host], argument: &str, name: &str) -> Result<&
 }
 
 /// Gives each `NAME=SAN` to its host, and returns the SANs that name no host.
-pub fn assign_sans(hosts: &mut [Host], values: &[String]) -> Result<Vec<String>, Failure> {
+pub(crate) fn assign_sans(hosts: &mut [Host], values: &[String]) -> Result<Vec<String>, Failure> {
     let mut shared = Vec::new();
     for value in values {
         let argument = format!("--san={value}");
@@ -237,7 +237,7 @@ pub fn assign_sans(hosts: &mut [Host], values: &[String]) -> Result<Vec<String>,
 }
 
 /// Gives each `NAME=ZONE` to its host. A single host needs no name.
-pub fn assign_zones(hosts: &mut [Host], values: &[String]) -> Result<(), Failure> {
+pub(crate) fn assign_zones(hosts: &mut [Host], values: &[String]) -> Result<(), Failure> {
     for value in values {
         let argument = format!("--zone={value}");
         let (host, zone) = match (value.split_once('='), &mut *hosts) {
@@ -255,7 +255,7 @@ pub fn assign_zones(hosts: &mut [Host], values: &[String]) -> Result<(), Failure
 }
 
 /// systemd and the shell must read the same value from `etcd.conf`.
-pub fn check_setting(flag: &str, value: &str) -> Result<(), Failure> {
+pub(crate) fn check_setting(flag: &str, value: &str) -> Result<(), Failure> {
     if value.contains(|c: char| c.is_control() || c == '\'' || c == '\\') {
         return Err(Failure::arguments(format!(
             "{flag} must have no single quote, backslash or control character"

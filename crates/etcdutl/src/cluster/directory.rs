@@ -20,14 +20,14 @@ const JOIN_ONLY: &str = "from now on, these files only join the existing cluster
     cluster init again, and install its hosts first";
 
 /// A certificate in the directory.
-pub struct Expiry {
+pub(crate) struct Expiry {
     /// Relative to the directory.
     pub file: String,
     /// In Unix time.
     pub seconds: i64,
 }
 
-pub struct Directory {
+pub(crate) struct Directory {
     pub path: PathBuf,
     pub description: Description,
     pub warnings: Vec<String>,
@@ -40,13 +40,13 @@ pub struct Directory {
     lock: Option<File>,
 }
 
-pub fn ca_stem(role: Role, generation: u32) -> String {
+pub(crate) fn ca_stem(role: Role, generation: u32) -> String {
     format!("ca/{}-{generation}", role.name())
 }
 
 impl Directory {
     /// For a new cluster. Nothing is written before [`Directory::write`].
-    pub fn create(path: &Path, mut description: Description) -> Result<Directory, Failure> {
+    pub(crate) fn create(path: &Path, mut description: Description) -> Result<Directory, Failure> {
         let lock = match fs::read_dir(path).map(|mut entries| entries.next().is_none()) {
             Ok(true) => Some(lock(path)?),
             Ok(false) => {
@@ -63,7 +63,7 @@ impl Directory {
         Ok(Directory::new(path, description, lock))
     }
 
-    pub fn open(path: &Path) -> Result<Directory, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Directory, Failure> {
         #[derive(serde::Deserialize)]
         struct Versioned {
             format: u64,
@@ -117,7 +117,7 @@ impl Directory {
     }
 
     /// Makes a CA the newest of its role: one of `existing`, or else a new one.
-    pub fn add_ca(&mut self, role: Role, existing: &[ExistingCa]) -> Result<(), Failure> {
+    pub(crate) fn add_ca(&mut self, role: Role, existing: &[ExistingCa]) -> Result<(), Failure> {
         let stem = ca_stem(role, self.description.generations(role).newest);
         let ca = match existing.iter().find(|ca| ca.role == role) {
             Some(files) => {
@@ -150,7 +150,7 @@ impl Directory {
     }
 
     /// Adds a CA for each role, which is trusted, but signs nothing yet.
-    pub fn begin_rotation(&mut self, roles: &[Role], existing: &[ExistingCa]) -> Result<(), Failure> {
+    pub(crate) fn begin_rotation(&mut self, roles: &[Role], existing: &[ExistingCa]) -> Result<(), Failure> {
         for ca in existing {
             if self.is_vouched_for_by(ca)? {
                 self.warnings.push(format!(
@@ -174,7 +174,7 @@ impl Directory {
     }
 
     /// Makes the newest CA of a role issue all its certificates.
-    pub fn switch(&mut self, role: Role) -> Result<(), Failure> {
+    pub(crate) fn switch(&mut self, role: Role) -> Result<(), Failure> {
         let generations = self.description.generations_mut(role);
         generations.signing = generations.newest;
         let [old, new] = [generations.oldest, generations.newest].map(|generation| ca_stem(role, generation));
@@ -186,14 +186,14 @@ impl Directory {
     }
 
     /// Whether this is the newest CA of its role.
-    pub fn is_newest(&self, ca: &ExistingCa) -> bool {
+    pub(crate) fn is_newest(&self, ca: &ExistingCa) -> bool {
         let stem = ca_stem(ca.role, self.description.generations(ca.role).newest);
         let stored = read(&self.path.join(format!("{stem}.pem")));
         read_ca(&ca.certificate, &ca.key).is_ok_and(|given| stored.is_ok_and(|stored| stored == given.pem.as_bytes()))
     }
 
     /// Whether this CA's file keeps valid what any generation of either role has signed, or can sign.
-    pub fn is_vouched_for_by(&self, ca: &ExistingCa) -> Result<bool, Failure> {
+    pub(crate) fn is_vouched_for_by(&self, ca: &ExistingCa) -> Result<bool, Failure> {
         let given = read(&ca.certificate)?;
         for role in Role::BOTH {
             for generation in 1..=self.description.generations(role).newest {
@@ -241,7 +241,7 @@ impl Directory {
     }
 
     /// The clients whose files have been handed over or deleted.
-    pub fn absent_clients(&self) -> Vec<&str> {
+    pub(crate) fn absent_clients(&self) -> Vec<&str> {
         let names = self.description.clients.iter().map(|client| &*client.name);
         names
             .filter(|name| !self.path.join(format!("clients/{name}/client.pem")).exists())
@@ -249,7 +249,7 @@ impl Directory {
     }
 
     /// Without those of [`Directory::absent_clients`].
-    pub fn expiries(&self) -> Result<Vec<Expiry>, Failure> {
+    pub(crate) fn expiries(&self) -> Result<Vec<Expiry>, Failure> {
         let cas = Role::BOTH.into_iter().flat_map(|role| self.trusted(role));
         let files = cas
             .chain(self.leaves().into_iter().map(|leaf| leaf.stem))
@@ -267,7 +267,7 @@ impl Directory {
 
     /// Gives these variables in the chosen hosts' `etcd.conf` their generated values. The operator's other changes
     /// stay.
-    pub fn update_settings(&mut self, is_chosen: impl Fn(&Host) -> bool, names: &[&str]) -> Result<(), Failure> {
+    pub(crate) fn update_settings(&mut self, is_chosen: impl Fn(&Host) -> bool, names: &[&str]) -> Result<(), Failure> {
         for host in self.description.hosts.clone().iter().filter(|host| is_chosen(host)) {
             let file = format!("hosts/{}/etcd.conf", host.name);
             if let Some(present) = self.content(&self.path.join(&file))? {
@@ -299,7 +299,7 @@ impl Directory {
     }
 
     /// Brings all files in line with the description, and renews the certificates of the chosen hosts and clients.
-    pub fn write(&mut self, renews: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    pub(crate) fn write(&mut self, renews: impl Fn(&str) -> bool) -> Result<(), Failure> {
         if self.has_new_ca {
             self.warn_of_shared_ca()?;
         }

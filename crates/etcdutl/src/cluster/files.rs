@@ -6,8 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use compat::errno;
-use world::Disk as _;
-use world::os::OsDisk;
+use world::{Disk as _, OsDisk};
 use x509::Certificate;
 
 use super::authority::{self, Authority};
@@ -17,7 +16,7 @@ use crate::Failure;
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// It must not exist yet.
     Key,
     /// It can hold the credentials of a backup target, or replaces a key that has been retired.
@@ -26,40 +25,40 @@ pub enum Kind {
     Script,
 }
 
-pub struct Pending {
+pub(crate) struct Pending {
     pub path: PathBuf,
     pub content: Vec<u8>,
     pub kind: Kind,
 }
 
-pub fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(errno::at_path(action, path, error))
 }
 
-pub fn malformed(path: &Path, reason: impl std::fmt::Display) -> Failure {
+pub(crate) fn malformed(path: &Path, reason: impl std::fmt::Display) -> Failure {
     Failure::new(format!("{}: {reason}", path.display()))
 }
 
-pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut content = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut content));
     read.map_err(|error| failed("read", path, &error))?;
     Ok(content)
 }
 
-pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+pub(crate) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match path.try_exists() {
         Ok(false) => Ok(None),
         _ => read(path).map(Some),
     }
 }
 
-pub fn read_ca(certificate: &Path, key: &Path) -> Result<Authority, Failure> {
+pub(crate) fn read_ca(certificate: &Path, key: &Path) -> Result<Authority, Failure> {
     let pair = authority::read_key(&read(key)?).map_err(|reason| malformed(key, reason))?;
     Authority::read(&read(certificate)?, pair).map_err(|reason| malformed(certificate, reason))
 }
 
-pub fn lock(path: &Path) -> Result<File, Failure> {
+pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
     let directory = File::open(path).map_err(|error| failed("open", path, &error))?;
     match directory.try_lock() {
         Err(fs::TryLockError::WouldBlock) => Err(malformed(path, "another etcdutl is changing this directory")),
@@ -68,18 +67,18 @@ pub fn lock(path: &Path) -> Result<File, Failure> {
     }
 }
 
-pub fn read_certificates(path: &Path) -> Result<Vec<Certificate>, Failure> {
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, Failure> {
     let certificates = authority::read_certificates(&read(path)?).map_err(|reason| malformed(path, reason))?;
     Ok(certificates.into_iter().map(|(certificate, _)| certificate).collect())
 }
 
-pub fn create_directory(path: &Path) -> Result<(), Failure> {
+pub(crate) fn create_directory(path: &Path) -> Result<(), Failure> {
     let created = OsDisk::default().create_dir_durably(path, 0o700);
     created.map_err(|(_, error)| failed("mkdir", path, &error))
 }
 
 impl Pending {
-    pub fn new(path: PathBuf, content: impl Into<Vec<u8>>, kind: Kind) -> Pending {
+    pub(crate) fn new(path: PathBuf, content: impl Into<Vec<u8>>, kind: Kind) -> Pending {
         Pending {
             path,
             content: content.into(),
@@ -88,7 +87,7 @@ impl Pending {
     }
 
     /// Writes the file completely or not at all.
-    pub fn write(&self) -> Result<(), Failure> {
+    pub(crate) fn write(&self) -> Result<(), Failure> {
         if self.kind != Kind::Key && fs::read(&self.path).is_ok_and(|present| present == self.content) {
             return Ok(());
         }

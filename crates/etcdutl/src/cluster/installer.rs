@@ -14,13 +14,14 @@ use crate::Failure;
 use crate::print::shell_word;
 
 /// In the order of the script's own list.
-pub const FILES: [&str; 6] = ["ca.pem", "peer-ca.pem", "server-key.pem", "server.pem", "peer-key.pem", "peer.pem"];
+pub(crate) const FILES: [&str; 6] =
+    ["ca.pem", "peer-ca.pem", "server-key.pem", "server.pem", "peer-key.pem", "peer.pem"];
 
 fn checksum(content: &[u8]) -> String {
     Sha256::digest(content)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub fn names(certificate: &Certificate) -> Vec<String> {
+pub(crate) fn names(certificate: &Certificate) -> Vec<String> {
     let names = certificate.names();
     names.addresses.iter().map(ToString::to_string).chain(names.dns.clone()).collect()
 }
@@ -55,7 +56,7 @@ fn known(directory: &Directory, host: &Host) -> Result<BTreeSet<String>, Failure
 }
 
 /// The host's other files must be pending or written.
-pub fn script(directory: &Directory, host: &Host) -> Result<String, Failure> {
+pub(crate) fn script(directory: &Directory, host: &Host) -> Result<String, Failure> {
     let content = |file: &str| {
         let content = directory.content(&directory.path.join(format!("hosts/{}/{file}", host.name)))?;
         content.ok_or_else(|| Failure::new(format!("hosts/{}/{file} has disappeared", host.name)))

@@ -12,10 +12,10 @@ use super::files::{Kind, Pending, malformed};
 use super::settings;
 use crate::Failure;
 
-pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub(crate) const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A certificate of a host or a client.
-pub struct Leaf {
+pub(crate) struct Leaf {
     owner: String,
     /// Its file without `.pem`, relative to the directory.
     pub stem: String,
@@ -24,7 +24,7 @@ pub struct Leaf {
 }
 
 /// Where the keys and certificates stay that a CA generation has replaced, relative to the directory.
-pub fn retired(generation: u32) -> String {
+pub(crate) fn retired(generation: u32) -> String {
     format!("retired/before-ca-{generation}")
 }
 

@@ -11,16 +11,16 @@
 //! - The files form a cluster only while all hosts are empty, and never once a host has been added or removed.
 
 mod authority;
-pub mod description;
+pub(crate) mod description;
 mod directory;
 mod files;
 mod installer;
 mod leaves;
 mod rebuild;
 mod settings;
-pub mod steps;
+pub(crate) mod steps;
 
-pub use authority::{CA_DAYS, ExistingCa, Role, unix_now};
-pub use directory::{Directory, Expiry};
-pub use rebuild::rebuild;
-pub use settings::OWN_URLS;
+pub(crate) use authority::{CA_DAYS, ExistingCa, Role, unix_now};
+pub(crate) use directory::{Directory, Expiry};
+pub(crate) use rebuild::rebuild;
+pub(crate) use settings::OWN_URLS;

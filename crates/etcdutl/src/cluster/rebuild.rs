@@ -101,7 +101,7 @@ fn trusted(copies: &[PathBuf], role: Role, warnings: &mut Vec<String>) -> Result
 }
 
 /// Nothing is written before [`Directory::write`].
-pub fn rebuild(path: &Path, copies: &[PathBuf], days: u64) -> Result<Directory, Failure> {
+pub(crate) fn rebuild(path: &Path, copies: &[PathBuf], days: u64) -> Result<Directory, Failure> {
     let (first, others) = copies
         .split_first()
         .ok_or_else(|| Failure::arguments("name a copy of each host's /etc/etcd"))?;

@@ -7,7 +7,7 @@ use super::description::{Description, Host, url};
 use crate::print::shell_word;
 
 /// The variables that have a host's own address.
-pub const OWN_URLS: [&str; 4] = [
+pub(crate) const OWN_URLS: [&str; 4] = [
     "LISTEN_CLIENT_URLS",
     "ADVERTISE_CLIENT_URLS",
     "LISTEN_PEER_URLS",
@@ -15,17 +15,17 @@ pub const OWN_URLS: [&str; 4] = [
 ];
 
 /// The package's unit, for the binary of the archive.
-pub fn unit() -> String {
+pub(crate) fn unit() -> String {
     include_str!("../../../../packaging/etcd.service").replace("/usr/bin/etcd", "/usr/local/bin/etcd")
 }
 
 /// Whether the host's address is one of loopback, as in a trial on a single machine.
-pub fn is_loopback(host: &Host) -> bool {
+pub(crate) fn is_loopback(host: &Host) -> bool {
     host.address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// `etcd.conf`, with only those variables that etcd knows or ignores.
-pub fn of_member(cluster: &Description, host: &Host) -> String {
+pub(crate) fn of_member(cluster: &Description, host: &Host) -> String {
     let peer_url = |host: &Host| url(&host.address, cluster.peer_port);
     let members: Vec<String> = cluster
         .hosts
@@ -82,13 +82,13 @@ fn assigned<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
 }
 
 /// The last value of a variable in an `etcd.conf`.
-pub fn value(file: &[u8], name: &str) -> Option<String> {
+pub(crate) fn value(file: &[u8], name: &str) -> Option<String> {
     let value = lines(file).rev().find_map(|line| assigned(line, name))?;
     Some(String::from_utf8_lossy(value).trim_matches(['"', '\'']).to_owned())
 }
 
 /// `file` with the lines that `generated` has for these variables.
-pub fn update(file: &[u8], generated: &str, names: &[&str]) -> Vec<u8> {
+pub(crate) fn update(file: &[u8], generated: &str, names: &[&str]) -> Vec<u8> {
     let mut updated: Vec<&[u8]> = lines(file).collect();
     for name in names {
         let is_its = |line: &&[u8]| assigned(line, name).is_some();
@@ -103,7 +103,7 @@ pub fn update(file: &[u8], generated: &str, names: &[&str]) -> Vec<u8> {
 }
 
 /// `etcdctl.env`, for a shell to source. `directory` is the client's, and absolute.
-pub fn of_client(cluster: &Description, directory: &Path) -> String {
+pub(crate) fn of_client(cluster: &Description, directory: &Path) -> String {
     let file = |name: &str| directory.join(name).display().to_string();
     let variables = [
         ("ENDPOINTS", cluster.client_urls()),

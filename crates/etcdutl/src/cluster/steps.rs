@@ -46,7 +46,7 @@ fn open_ports(directory: &Directory) -> String {
     )
 }
 
-pub fn after_init(directory: &Directory) -> String {
+pub(crate) fn after_init(directory: &Directory) -> String {
     let hosts = &directory.description.hosts;
     format!(
         "Wrote {}. Keep it safe, and off the hosts: it has the CA keys.\n\n\
@@ -62,7 +62,7 @@ pub fn after_init(directory: &Directory) -> String {
     )
 }
 
-pub fn after_add_host(directory: &Directory, host: &Host) -> String {
+pub(crate) fn after_add_host(directory: &Directory, host: &Host) -> String {
     format!(
         "1. Install Quorate on the host, and open {}.\n\
          2. Add it as a learner. The list that this prints must match the one in its etcd.conf:\n{}     \
@@ -79,7 +79,7 @@ pub fn after_add_host(directory: &Directory, host: &Host) -> String {
     )
 }
 
-pub fn after_move(directory: &Directory, host: &Host) -> String {
+pub(crate) fn after_move(directory: &Directory, host: &Host) -> String {
     format!(
         "1. Register the new address, with the ID from etcdctl member list:\n     \
          etcdctl member ok-to-stop {} --wait\n     etcdctl member update ID --peer-urls={}\n\
@@ -96,7 +96,7 @@ pub fn after_move(directory: &Directory, host: &Host) -> String {
     )
 }
 
-pub fn after_rebuild(directory: &Directory) -> String {
+pub(crate) fn after_rebuild(directory: &Directory) -> String {
     format!(
         "Wrote {}, and began a CA rotation.\n{}The administrator's new certificate then works:\n{}     etcdctl doctor\n\
          Add each other client again, and give it its files:\n{}Only when all of them have these files, run:\n{}",
@@ -108,7 +108,7 @@ pub fn after_rebuild(directory: &Directory) -> String {
     )
 }
 
-pub fn after_cutover(directory: &Directory) -> String {
+pub(crate) fn after_cutover(directory: &Directory) -> String {
     let cluster = &directory.description;
     let restart = |host: &Host| format!("     ssh -t {} sudo systemctl restart --no-block etcd\n", host.address);
     let proofs: String = cluster
@@ -147,7 +147,7 @@ fn try_old_key(directory: &Directory, host: &Host, role: Role) -> String {
     )
 }
 
-pub fn after_client(directory: &Directory, client: &Client) -> String {
+pub(crate) fn after_client(directory: &Directory, client: &Client) -> String {
     let name = &*client.name;
     let access = match &*client.user {
         "" => "needs a token".to_owned(),
@@ -180,7 +180,7 @@ pub fn after_client(directory: &Directory, client: &Client) -> String {
 }
 
 /// The steps that bring new files to the chosen hosts and clients.
-pub fn distribute(directory: &Directory, is_chosen: impl Fn(&str) -> bool, has_clients: bool) -> String {
+pub(crate) fn distribute(directory: &Directory, is_chosen: impl Fn(&str) -> bool, has_clients: bool) -> String {
     let cluster = &directory.description;
     let hosts = copy_and_install(directory, cluster.hosts.iter().filter(|host| is_chosen(&host.name)));
     let clients = cluster
@@ -201,6 +201,6 @@ pub fn distribute(directory: &Directory, is_chosen: impl Fn(&str) -> bool, has_c
     text
 }
 
-pub fn command(directory: &Directory, words: &str) -> String {
+pub(crate) fn command(directory: &Directory, words: &str) -> String {
     format!("     etcdutl cluster {words} --dir={}\n", shell_word(directory.path.display()))
 }

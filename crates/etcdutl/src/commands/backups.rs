@@ -5,8 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ::backup::Moment;
-use ::backup::target::with_identity;
+use ::backup::{Moment, with_identity};
 use compat::cobra::{Arguments, Command, Flag, Kind, Values};
 use compat::duration::GoDuration;
 use compat::zap::{Level, field};
@@ -22,32 +21,32 @@ const DEFAULT_REVISION_BUMP: u64 = 1_000_000_000;
 /// A history with a write this recent may belong to a running cluster.
 const RECENT: Duration = Duration::from_secs(60);
 
-pub const IDENTITY: Flag = Flag::new(
+pub(crate) const IDENTITY: Flag = Flag::new(
     "identity",
     Kind::List,
     "",
     "File or pipe with the secret age keys of an encrypted backup (repeatable)",
 );
-pub const TO_REVISION: Flag = Flag::new(
+pub(crate) const TO_REVISION: Flag = Flag::new(
     "to-revision",
     Kind::Int64,
     "0",
     "Backups only: restore to the last point at which this was the latest revision; 0 means the latest point",
 );
-pub const TO_TIME: Flag = Flag::new(
+pub(crate) const TO_TIME: Flag = Flag::new(
     "to-time",
     Kind::Text,
     "",
     "Backups only: restore to this time, such as 2026-12-18T08:00:00Z",
 );
-pub const TO_INDEX: Flag = Flag::new(
+pub(crate) const TO_INDEX: Flag = Flag::new(
     "to-index",
     Kind::Uint64,
     "0",
     "Backups only: restore to this Raft index, as printed by an earlier restore",
 );
 
-pub const BACKUP: Command<Run> = Command {
+pub(crate) const BACKUP: Command<Run> = Command {
     commands: &[
         Command {
             arguments: Arguments::Exactly(1),
@@ -94,14 +93,14 @@ pub const BACKUP: Command<Run> = Command {
 };
 
 /// The restore point that the `--to-*` flags select.
-pub fn until(flags: &Values) -> Result<Until, Failure> {
+pub(crate) fn until(flags: &Values) -> Result<Until, Failure> {
     // An empty time is an unset shell variable, not a request for the newest state.
     let time = flags.given("to-time").then(|| flags.text("to-time"));
     match (flags.int("to-revision"), flags.uint("to-index"), time) {
         (0, 0, None) if flags.given("to-index") => Err(Failure::arguments("--to-index=0: there is no such index")),
         (0, 0, None) => {
             if flags.given("to-revision") {
-                log::line(Level::Warn, "--to-revision=0 means the latest restore point", &[]);
+                log::log_line(Level::Warn, "--to-revision=0 means the latest restore point", &[]);
             }
             Ok(Until::Newest)
         }
@@ -128,7 +127,7 @@ pub(super) fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
         .fold(argument.to_string_lossy().into_owned(), |url, file| with_identity(&url, file))
 }
 
-pub fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> {
+pub(crate) fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> {
     let start_revision = Some(flags.int("start-revision")).filter(|revision| *revision != 0);
     if start_revision.is_some() && flags.given("bump-revision") {
         return Err(Failure::arguments("--start-revision and --bump-revision: give one of them"));
@@ -136,8 +135,8 @@ pub fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> 
     if !flags.given("bump-revision") && (start_revision.is_some() || !flags.given("mark-compacted")) {
         (request.bump_revision, request.mark_compacted) = (DEFAULT_REVISION_BUMP, true);
     }
-    let target = backup::open(&url(request.snapshot.as_os_str(), flags), log::line)?;
-    let (ready, reached) = restore_backup(&disk(), &request, &target, start_revision, log::line)?;
+    let target = backup::open(&url(request.snapshot.as_os_str(), flags), log::log_line)?;
+    let (ready, reached) = restore_backup(&disk(), &request, &target, start_revision, log::log_line)?;
     let fields = reached.fields().into_iter().chain([field("start-revision", ready.revision)]);
     let message = match request.mark_compacted {
         true => {
@@ -146,12 +145,12 @@ pub fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> 
         }
         false => "restored the backup",
     };
-    log::line(Level::Info, message, &fields.collect::<Vec<_>>());
+    log::log_line(Level::Info, message, &fields.collect::<Vec<_>>());
     if request.initial_cluster.contains(',') {
         if Some(reached.time) > millis_ago(RECENT) {
             let message = "this history was written moments ago. If its cluster runs, this member cannot join it: \
                            use etcdctl member replace, or the flags that its first member's restore printed";
-            log::line(Level::Warn, message, &[]);
+            log::log_line(Level::Warn, message, &[]);
         }
         let start = match request.mark_compacted {
             true => format!("--start-revision={}", ready.revision),
@@ -161,7 +160,7 @@ pub fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> 
         let message = "restore the other members from this history with these flags: a member that is restored to \
                        another point gets another cluster ID, and is rejected";
         let history = format!("{target}/{}{}", reached.history, target.parameters());
-        log::line(Level::Info, message, &[field("url", history), field("flags", arguments)]);
+        log::log_line(Level::Info, message, &[field("url", history), field("flags", arguments)]);
     }
     Ok(())
 }
@@ -176,11 +175,11 @@ fn run_unknown(_: &[OsString], _: &Values) -> Result<String, Failure> {
 
 fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let format = Format::parse(flags.text("write-out"))?;
-    backup::list(&url(&arguments[0], flags), format)
+    backup::list_backups(&url(&arguments[0], flags), format)
 }
 
 fn run_verify(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    backup::verify(&url(&arguments[0], flags))
+    backup::verify_backup(&url(&arguments[0], flags))
 }
 
 fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
@@ -191,8 +190,8 @@ fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         since: since(flags.text("since"))?,
     };
     // The database is temporary, so it needs no fsync.
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::without_sync());
-    backup::changes(&disk, &url(&arguments[0], flags), &filter, format, log::line)
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::without_sync());
+    backup::backup_changes(&disk, &url(&arguments[0], flags), &filter, format, log::log_line)
 }
 
 fn millis_ago(time: Duration) -> Option<u64> {
@@ -211,11 +210,11 @@ fn since(text: &str) -> Result<Option<u64>, Failure> {
 }
 
 fn run_export(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    backup::export(
+    backup::export_backup(
         &disk(),
         &url(&arguments[0], flags),
         until(flags)?,
         Path::new(&arguments[1]),
-        log::line,
+        log::log_line,
     )
 }

@@ -51,7 +51,7 @@ const PEER_CA_KEY: Flag = Flag::new(
     "The key of --peer-ca-cert; it is copied into the directory",
 );
 
-pub const CLUSTER: Command<Run> = Command {
+pub(crate) const CLUSTER: Command<Run> = Command {
     is_unabbreviated: true,
     commands: &[
         Command {

@@ -3,12 +3,11 @@
 //! Raft indexes and revisions are comparable only within one history: a restore or a forced start reuses them. So a
 //! restore is advised only if nothing suggests a second history. Otherwise the operator must choose.
 
-use backup::state::{Bookmark, State};
-use backup::{History, HistoryName, Target};
-use lifecycle::bootstrap::assessment::{Assessment, Plan};
+use backup::{Bookmark, History, HistoryName, State, Target};
+use lifecycle::{Assessment, Plan};
 use world::DynDisk;
 
-use super::Options;
+use super::RecoverOptions;
 use super::choice::Choice;
 use super::survivor::was_forced;
 use crate::backup::{Catalog, end, summary};
@@ -45,7 +44,12 @@ pub(super) fn printable(url: &str) -> Option<String> {
 }
 
 /// `choice` is `None` if the directories hold no usable data.
-pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choice>, options: &Options) -> Comparison {
+pub(super) fn compare(
+    disk: &DynDisk,
+    ours: &[&Assessment],
+    choice: Option<&Choice>,
+    options: &RecoverOptions,
+) -> Comparison {
     let (plan, may_have_lost_writes) =
         (choice.map(|choice| &choice.plan), choice.is_none_or(Choice::may_have_lost_writes));
     let mut states = Vec::new();

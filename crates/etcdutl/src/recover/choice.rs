@@ -4,10 +4,10 @@
 //! voters are a quorum by themselves.
 
 use api::{ClusterId, MemberId};
-use lifecycle::bootstrap::assessment::{Assessment, Overview, Plan};
-use member::cluster::{Member, State};
+use lifecycle::{Assessment, Overview, Plan};
+use member::{Member, State};
 
-pub struct Choice {
+pub(crate) struct Choice {
     pub plan: Plan,
     /// The membership as of the plan's last entry, or a later one that a file shows.
     pub state: State,
@@ -25,12 +25,12 @@ pub struct Choice {
     pub committed: u64,
 }
 
-pub fn cluster_id(found: &[&Assessment]) -> Option<ClusterId> {
+pub(crate) fn cluster_id(found: &[&Assessment]) -> Option<ClusterId> {
     found.iter().find_map(|found| Some(found.overview.log.identity?.0))
 }
 
 /// The plan that begins at a damaged database, if it may hold changes to keys that the `trusted` plan lacks.
-pub fn further_but_damaged(found: &[&Assessment], trusted: Option<&Plan>) -> Option<Plan> {
+pub(crate) fn further_but_damaged(found: &[&Assessment], trusted: Option<&Plan>) -> Option<Plan> {
     let damaged = Plan::select_from(found, |_| true).filter(|plan| plan.base.doubt.is_some())?;
     let Some(trusted) = trusted else { return Some(damaged) };
     let has_same_keys = damaged.last.index == damaged.base.last.index && damaged.base.revision == trusted.base.revision;
@@ -38,7 +38,7 @@ pub fn further_but_damaged(found: &[&Assessment], trusted: Option<&Plan>) -> Opt
 }
 
 /// The membership in the directory that has got furthest, whether or not its data is usable.
-pub fn latest_members(found: &[&Assessment]) -> State {
+pub(crate) fn latest_members(found: &[&Assessment]) -> State {
     let known = found
         .iter()
         .map(|found| &found.overview)
@@ -51,7 +51,7 @@ pub fn latest_members(found: &[&Assessment]) -> State {
 
 /// Whether a member has run according to `state`, but its WAL has only the entries of a bootstrap or a restore. Such a
 /// directory was created again after a loss, so it says nothing about the writes that the member acknowledged.
-pub fn was_emptied(found: &Overview, state: &State) -> bool {
+pub(crate) fn was_emptied(found: &Overview, state: &State) -> bool {
     let member = found.member().and_then(|id| state.members.get(&id.0));
     member.is_some_and(|member| !member.client_urls.is_empty()) && found.log.last.term <= 1
 }
@@ -65,7 +65,7 @@ fn quorum(state: &State) -> usize {
 }
 
 impl Choice {
-    pub fn new(plan: Plan, found: &[&Assessment]) -> Choice {
+    pub(crate) fn new(plan: Plan, found: &[&Assessment]) -> Choice {
         let committed = found.iter().map(|found| found.overview.committed).max().unwrap_or(0);
         let state = if committed > plan.last.index {
             latest_members(found)
@@ -109,7 +109,7 @@ impl Choice {
     }
 
     /// Includes the members whose removal is not known to be committed, because they may still run.
-    pub fn all_members(&self) -> State {
+    pub(crate) fn all_members(&self) -> State {
         let mut state = self.state.clone();
         for (id, member) in &self.settled.members {
             state.members.entry(*id).or_insert_with(|| member.clone());
@@ -117,23 +117,23 @@ impl Choice {
         state
     }
 
-    pub fn voters(&self) -> usize {
+    pub(crate) fn voters(&self) -> usize {
         voters(&self.state).count()
     }
 
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         quorum(&self.state)
     }
 
     /// Whether the intact members can resume as the original cluster, with every committed entry.
-    pub fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         let resumes =
             |state: &State| voters(state).filter(|member| self.intact.contains(&member.id())).count() >= quorum(state);
         resumes(&self.state) && resumes(&self.settled) && !self.is_superseded && self.intact_until >= self.committed
     }
 
     /// The voters whose WALs are lost, if they are a quorum.
-    pub fn lost_quorum(&self) -> Option<Vec<&Member>> {
+    pub(crate) fn lost_quorum(&self) -> Option<Vec<&Member>> {
         [&self.state, &self.settled].into_iter().find_map(|state| {
             let lost: Vec<&Member> = voters(state).filter(|member| !self.covered.contains(&member.id())).collect();
             (lost.len() >= quorum(state)).then_some(lost)
@@ -141,7 +141,7 @@ impl Choice {
     }
 
     /// Whether a committed entry is out of reach, or the lost voters are a quorum that may have committed more.
-    pub fn may_have_lost_writes(&self) -> bool {
+    pub(crate) fn may_have_lost_writes(&self) -> bool {
         self.committed > self.plan.last.index || self.is_superseded || self.lost_quorum().is_some()
     }
 }

@@ -1,18 +1,17 @@
 //! Divides the directories into the cluster to recover and the others, and refuses if that could hide later writes.
 
 use api::ClusterId;
-use lifecycle::bootstrap::assessment::{Assessment, Plan};
-use lifecycle::succession::Predecessor;
-use member::cluster::State;
+use lifecycle::{Assessment, Plan, Predecessor};
+use member::State;
 use world::DynDisk;
 
 use super::choice::{Choice, cluster_id, latest_members};
 use super::lost_result::LostResult;
 use super::survivor::lineage;
-use super::{Options, Recover, divergence, refusals, report};
+use super::{Recover, RecoverOptions, divergence, refusals, report};
 use crate::Failure;
 
-pub struct Directories<'a> {
+pub(crate) struct Directories<'a> {
     pub ours: Vec<&'a Assessment>,
     pub foreign: Vec<&'a Assessment>,
     /// `None` if none of ours has a usable database.
@@ -26,11 +25,11 @@ pub struct Directories<'a> {
 
 impl<'a> Directories<'a> {
     /// The first of `all` is the `--data-dir`.
-    pub fn divide(
+    pub(crate) fn divide(
         disk: &DynDisk,
         all: &'a [Assessment],
         request: &Recover,
-        options: &Options,
+        options: &RecoverOptions,
     ) -> Result<Directories<'a>, Failure> {
         let ours = same_cluster(disk, all);
         let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
@@ -82,7 +81,7 @@ fn repeats(disk: &DynDisk, found: &Assessment, earlier: &Assessment) -> bool {
 }
 
 /// The directories that belong to the same cluster as the first one whose WAL names a cluster ID.
-pub fn same_cluster<'a>(disk: &DynDisk, found: &'a [Assessment]) -> Vec<&'a Assessment> {
+pub(crate) fn same_cluster<'a>(disk: &DynDisk, found: &'a [Assessment]) -> Vec<&'a Assessment> {
     let cluster_of = |found: &Assessment| found.overview.log.identity.map(|(cluster, _)| cluster);
     let cluster = found.iter().find_map(cluster_of);
     let identified = found.iter().filter(|found| cluster.is_some() && cluster_of(found) == cluster);

@@ -1,13 +1,13 @@
 //! Whether data directories with one cluster ID hold one history. Members that restart on empty disks begin a second
 //! one under the same IDs, and starting them all would let the empty one win.
 
-use lifecycle::bootstrap::assessment::{Assessment, Plan, Run};
+use lifecycle::{Assessment, Plan, Run};
 use world::DynDisk;
 
 use super::choice::Choice;
 
 /// Returns the evidence, if any, that these directories hold different histories.
-pub fn find(disk: &DynDisk, found: &[&Assessment], choice: &Choice) -> Option<String> {
+pub(crate) fn find(disk: &DynDisk, found: &[&Assessment], choice: &Choice) -> Option<String> {
     let dir = |found: &Assessment| found.overview.config.data_dir.display().to_string();
     let runs = found
         .iter()
@@ -68,7 +68,7 @@ pub fn find(disk: &DynDisk, found: &[&Assessment], choice: &Choice) -> Option<St
 }
 
 /// The directory `first`, followed by those that continue it further than they reach alone, and their plan.
-pub fn history_of<'a>(
+pub(crate) fn history_of<'a>(
     disk: &DynDisk,
     first: &'a Assessment,
     all: &[&'a Assessment],

@@ -5,16 +5,13 @@
 use std::path::Path;
 
 use api::ClusterId;
-use backup::History;
-use backup::state::{Bookmark, State};
-use lifecycle::bootstrap::Config;
-use lifecycle::bootstrap::assessment::{Assessment, Plan, unused_path};
-use lifecycle::succession::Predecessor;
-use member::cluster::{self, Member};
+use backup::{Bookmark, History, State};
+use lifecycle::{Assessment, Config, Plan, Predecessor, unused_path};
+use member::Member;
 use world::DynDisk;
 
 use super::directories::same_cluster;
-use super::{Options, Recover, SurvivingData, backup_check, build, choice, output_dir, report, steps, survivor};
+use super::{Recover, RecoverOptions, SurvivingData, backup_check, build, choice, output_dir, report, steps, survivor};
 use crate::Failure;
 use crate::backup::{Catalog, Selection};
 use crate::log::Logger;
@@ -86,7 +83,7 @@ impl Drop for Download<'_> {
 pub(crate) fn recover(
     disk: &DynDisk,
     request: &Recover,
-    options: &Options,
+    options: &RecoverOptions,
     url: &str,
     logger: Logger,
 ) -> Result<String, Failure> {
@@ -180,7 +177,7 @@ fn ancestry(
     survivors: &[Assessment],
     history: &History,
     own: &Member,
-    members: &mut cluster::State,
+    members: &mut member::State,
 ) -> Ancestry {
     let (ours, cluster) = (same_cluster(disk, survivors), history.cluster().map(ClusterId));
     let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, own.id(), members));
@@ -229,7 +226,7 @@ fn has_matched(disk: &DynDisk, found: &Assessment, history: &History) -> bool {
 }
 
 /// A later cluster's history has other IDs, so the member of `--data-dir` is also matched by its peer URLs.
-fn recovered_member(first: &Assessment, state: &cluster::State, options: &Options) -> Result<Member, Failure> {
+fn recovered_member(first: &Assessment, state: &member::State, options: &RecoverOptions) -> Result<Member, Failure> {
     let former = first.overview.former_member();
     let former = former.as_ref().map(|it| first.overview.members.members.get(&it.id).unwrap_or(it));
     let is_meant = |member: &&Member| match (&options.name, former) {

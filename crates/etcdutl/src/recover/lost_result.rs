@@ -6,27 +6,25 @@
 use std::path::Path;
 
 use api::MemberId;
-use lifecycle::bootstrap::Config;
-use lifecycle::bootstrap::assessment::{Assessment, Plan, unused_path};
-use member::cluster::Member;
-use member::cluster::id::member_id;
+use lifecycle::{Assessment, Config, Plan, unused_path};
+use member::{Member, derive_member_id};
 use world::DynDisk;
 
 use super::choice::Choice;
 use super::directories::Directories;
 use super::refusals::only;
-use super::{Options, Recover, steps, token};
+use super::{Recover, RecoverOptions, steps, token};
 use crate::Failure;
 use crate::print::shell_word;
 
-pub struct LostResult {
+pub(crate) struct LostResult {
     /// The ID that the earlier recovery, or a restore, gave to the WAL's member. The side files may be lost too.
     member: MemberId,
 }
 
 impl LostResult {
     /// `ours` have no usable database.
-    pub fn find(ours: &[&Assessment]) -> Option<LostResult> {
+    pub(crate) fn find(ours: &[&Assessment]) -> Option<LostResult> {
         let mut overviews = ours.iter().map(|found| &found.overview);
         let member = overviews.find(|found| found.log.is_restored && found.log.last.term > 1)?.member()?;
         Some(LostResult { member })
@@ -47,7 +45,7 @@ impl LostResult {
     fn reproduce<'a>(&self, found: &[&'a Assessment], bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
         let choice = Choice::new(Plan::select(found)?, found);
         let plan = &choice.plan;
-        let repeated = |own: &Member| member_id(&own.peer_urls, &token(own, plan, bump_revision), None);
+        let repeated = |own: &Member| derive_member_id(&own.peer_urls, &token(own, plan, bump_revision), None);
         let own = choice
             .all_members()
             .members
@@ -60,12 +58,12 @@ impl LostResult {
     }
 
     /// The commands that keep the WAL's writes. `None` unless the right originals and flags are given.
-    pub fn refusal(
+    pub(crate) fn refusal(
         &self,
         disk: &DynDisk,
         directories: &Directories<'_>,
         request: &Recover,
-        options: &Options,
+        options: &RecoverOptions,
         output: &Path,
     ) -> Option<Failure> {
         let Directories { ours, foreign, report, .. } = directories;
@@ -76,9 +74,9 @@ impl LostResult {
             output_dir: Some(base.clone()),
             ..request.clone()
         };
-        let without_backup = Options {
+        let without_backup = RecoverOptions {
             ignores_backup: true,
-            ..Options::default()
+            ..RecoverOptions::default()
         };
         let repeat = only(originals[0], &originals[1..], &into_base, &without_backup);
         let base = Config::single("", base, "", "");
@@ -92,7 +90,7 @@ impl LostResult {
     }
 
     /// What the operator must add for [`LostResult::refusal`].
-    pub fn hint(has_foreign: bool) -> String {
+    pub(crate) fn hint(has_foreign: bool) -> String {
         let mut text = "This cluster began with a restore or a recovery, and its WAL has the writes since. To keep them \
             after a recovery, give the same --bump-revision as then, and add --compare for every directory that it used. \
             The survivor's is now DATA-DIR.lost or DATA-DIR/member.lost, and a separate WAL is in WAL-DIR/lost \

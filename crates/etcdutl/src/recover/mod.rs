@@ -9,20 +9,19 @@ mod choice;
 mod directories;
 mod divergence;
 pub(crate) mod from_backup;
-pub mod identity;
+pub(crate) mod identity;
 mod lost_result;
 mod refusals;
 mod report;
 mod restore_offer;
 mod steps;
-pub(crate) mod survivor;
+mod survivor;
 
 use std::path::{Path, PathBuf};
 
 use api::MemberId;
-use lifecycle::bootstrap::assessment::{Assessment, Plan};
-use lifecycle::succession::Predecessor;
-use member::cluster::{Member, State};
+use lifecycle::{Assessment, Plan, Predecessor};
+use member::{Member, State};
 use world::DynDisk;
 
 use self::backup_check::Verdict;
@@ -54,7 +53,7 @@ pub struct Recover {
 
 /// Further flags of `recover`.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct RecoverOptions {
     pub wal_dir: Option<PathBuf>,
     /// One for each of `Recover::compare`, or none.
     pub compare_wal_dirs: Vec<PathBuf>,
@@ -67,16 +66,16 @@ pub struct Options {
 }
 
 /// A stopped member's database, and the WAL to replay onto it.
-pub struct SurvivingData {
+pub(crate) struct SurvivingData {
     plan: Plan,
     /// Names the backup history that the old cluster wrote.
-    pub(crate) origin: Option<backup::state::State>,
+    pub(crate) origin: Option<backup::State>,
     pub(crate) ancestry: Ancestry,
 }
 
 impl SurvivingData {
     /// Copies the database to the new file `path`, and applies the WAL's later entries to it.
-    pub fn fetch(&self, disk: &DynDisk, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn fetch(&self, disk: &DynDisk, path: &Path) -> Result<(), Failure> {
         let (first, last, mut progress) = (self.plan.base.last.index, self.plan.last.index, Progress::new("applying"));
         let mut show = |index| progress.show(index - first, last - first);
         self.plan.build(disk, path, last, &mut show).map_err(survivor::failure)
@@ -88,15 +87,7 @@ impl SurvivingData {
 /// # Errors
 /// Recovery is impossible, unnecessary or unsafe, or a disk operation failed. The old data directories are never
 /// changed.
-pub fn recover(disk: &DynDisk, request: &Recover, logger: Logger) -> Result<String, Failure> {
-    recover_with(disk, request, &Options::default(), logger)
-}
-
-/// As [`recover`], with further options.
-///
-/// # Errors
-/// As [`recover`].
-pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger: Logger) -> Result<String, Failure> {
+pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logger: Logger) -> Result<String, Failure> {
     let survivors = survivor::examine(disk, request, options)?;
     let directories = Directories::divide(disk, &survivors, request, options)?;
     let Directories {
@@ -133,7 +124,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         let offer = restore_offer::Offer {
             command: refusals::command(
                 request,
-                &Options {
+                &RecoverOptions {
                     is_dry_run: false,
                     backup: None,
                     ..options.clone()

@@ -3,13 +3,12 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use lifecycle::bootstrap::Config;
-use lifecycle::bootstrap::assessment::{Assessment, Plan, accept_command};
+use lifecycle::{Assessment, Config, Plan, accept_command};
 use world::DynDisk;
 
 use super::choice::Choice;
 use super::survivor::was_forced;
-use super::{DEFAULT_BUMP, Options, Recover, display_name, divergence};
+use super::{DEFAULT_BUMP, Recover, RecoverOptions, display_name, divergence};
 use crate::Failure;
 use crate::print::shell_word;
 
@@ -17,7 +16,7 @@ const CUT_OFF: &str = "Possible data loss: a WAL is damaged or cut off at its en
     that part was acknowledged. After a bad copy or a disk fault, some may have been.\n";
 
 /// The command line for these flags.
-pub fn command(request: &Recover, options: &Options) -> String {
+pub(crate) fn command(request: &Recover, options: &RecoverOptions) -> String {
     let mut text = "etcdutl recover".to_owned();
     let paths: [(&str, &[PathBuf]); 5] = [
         ("data-dir", std::slice::from_ref(&request.data_dir)),
@@ -48,7 +47,7 @@ pub fn command(request: &Recover, options: &Options) -> String {
 }
 
 /// A line with the command for only these directories.
-pub fn only(config: &Config, others: &[&Config], request: &Recover, options: &Options) -> String {
+pub(crate) fn only(config: &Config, others: &[&Config], request: &Recover, options: &RecoverOptions) -> String {
     let name = if config.data_dir == request.data_dir {
         options.name.clone()
     } else {
@@ -59,7 +58,7 @@ pub fn only(config: &Config, others: &[&Config], request: &Recover, options: &Op
         compare: others.iter().map(|other| other.data_dir.clone()).collect(),
         ..request.clone()
     };
-    let mut options = Options {
+    let mut options = RecoverOptions {
         wal_dir: config.wal_dir.clone(),
         compare_wal_dirs: Vec::new(),
         name,
@@ -72,12 +71,12 @@ pub fn only(config: &Config, others: &[&Config], request: &Recover, options: &Op
 }
 
 /// `later` is one of the `foreign` directories, which the recovery would ignore.
-pub fn later_cluster(
+pub(crate) fn later_cluster(
     later: &Assessment,
     reason: &str,
     foreign: &[&Assessment],
     request: &Recover,
-    options: &Options,
+    options: &RecoverOptions,
     report: &str,
 ) -> Failure {
     let later = &later.overview.config;
@@ -90,12 +89,12 @@ pub fn later_cluster(
     ))
 }
 
-pub fn divergent(
+pub(crate) fn divergent(
     disk: &DynDisk,
     reason: &str,
     ours: &[&Assessment],
     request: &Recover,
-    options: &Options,
+    options: &RecoverOptions,
     report: &str,
 ) -> Failure {
     let mut histories: Vec<_> = ours.iter().filter_map(|found| divergence::history_of(disk, found, ours)).collect();
@@ -119,7 +118,7 @@ pub fn divergent(
 }
 
 /// With `has_rivals`, the report warns of a backup or another cluster that may have later writes.
-pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], has_rivals: bool, report: &str) -> Failure {
+pub(crate) fn intact_quorum(choice: &Choice, ours: &[&Assessment], has_rivals: bool, report: &str) -> Failure {
     let (intact, voters) = (choice.intact.len(), choice.voters());
     let (verdict, warning) = match choice.may_have_lost_writes() {
         true => ("a recovery would keep nothing more", CUT_OFF),
@@ -153,12 +152,12 @@ pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], has_rivals: bool, re
 
 /// A line with the command to run once the damaged database is accepted. It leaves out the directories that contribute
 /// nothing, and whose correct values would then look like another history.
-pub fn after_acceptance(
+pub(crate) fn after_acceptance(
     disk: &DynDisk,
     damaged: &Plan,
     ours: &[&Assessment],
     request: &Recover,
-    options: &Options,
+    options: &RecoverOptions,
 ) -> String {
     let contributes = |config: &Config| damaged.legs.iter().any(|leg| leg.owner.data_dir == config.data_dir);
     let mut kept: Vec<&Config> = ours.iter().map(|found| &found.overview.config).collect();
@@ -170,7 +169,7 @@ pub fn after_acceptance(
 }
 
 /// Only the operator can weigh wrong values against lost writes. `trusted` is the best plan without that database.
-pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, report: &str) -> Failure {
+pub(crate) fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, report: &str) -> Failure {
     let path = damaged.owner.db_path();
     let (text, instead) = match trusted {
         Some(plan) => (
@@ -191,7 +190,7 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
     ))
 }
 
-pub fn nothing_left(report: &str, backup: &str) -> Failure {
+pub(crate) fn nothing_left(report: &str, backup: &str) -> Failure {
     Failure::new("no intact database was found").advise(format!(
         "{report}{backup}In these directories, no data is left that can be proven. Name any other data or WAL directory \
          with --compare or --wal-dir. If a WAL and a snapshot are left, follow \"Add a WAL to a snapshot\" in the \

@@ -3,15 +3,15 @@
 use std::time::UNIX_EPOCH;
 
 use backup::Moment;
-use lifecycle::bootstrap::assessment::{Assessment, Base, Overview, Plan, Source};
-use member::cluster::{Member, State};
+use lifecycle::{Assessment, Base, Overview, Plan, Source};
+use member::{Member, State};
 use world::DynDisk;
 
 use super::choice::{Choice, was_emptied};
-use super::{Options, display_name};
+use super::{RecoverOptions, display_name};
 
 /// A paragraph for each directory.
-pub fn directories(found: &[Assessment], ours: &[&Assessment], state: &State) -> String {
+pub(crate) fn directories(found: &[Assessment], ours: &[&Assessment], state: &State) -> String {
     let describe = |found: &Assessment| {
         let member = match found.overview.member() {
             _ if !ours.iter().any(|ours| std::ptr::eq(*ours, found)) => {
@@ -53,7 +53,7 @@ fn wal(found: &Overview, state: &State) -> String {
     }
 }
 
-pub fn plan(plan: &Plan) -> String {
+pub(crate) fn plan(plan: &Plan) -> String {
     let dir = plan.owner.data_dir.display();
     let end = format!(
         "is the most up to date: it reaches Raft index {} (term {})",
@@ -80,7 +80,7 @@ pub fn plan(plan: &Plan) -> String {
     }
 }
 
-pub fn loss(disk: &DynDisk, choice: &Choice, has_rivals: bool) -> String {
+pub(crate) fn loss(disk: &DynDisk, choice: &Choice, has_rivals: bool) -> String {
     if has_rivals && !choice.may_have_lost_writes() {
         return "Possible data loss: the backup or another cluster may have later writes.".to_owned();
     }
@@ -110,14 +110,14 @@ pub fn loss(disk: &DynDisk, choice: &Choice, has_rivals: bool) -> String {
     )
 }
 
-pub fn last_written(disk: &DynDisk, plan: &Plan) -> Option<Moment> {
+pub(crate) fn last_written(disk: &DynDisk, plan: &Plan) -> Option<Moment> {
     let dir = plan.legs.last()?.owner.wal_dir();
     let segment = dir.join(wal::segments(disk, &dir).ok()?.last()?.to_string());
     let modified = std::fs::metadata(segment).ok()?.modified().ok()?;
     Some(Moment::from_millis(modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64))
 }
 
-pub fn missing_wals(found: &[Assessment]) -> String {
+pub(crate) fn missing_wals(found: &[Assessment]) -> String {
     let warn = |found: &Assessment| {
         format!(
             "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \
@@ -129,7 +129,7 @@ pub fn missing_wals(found: &[Assessment]) -> String {
 }
 
 /// What the operator must rule out before using the result.
-pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Options) -> String {
+pub(crate) fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &RecoverOptions) -> String {
     let mut text = missing_wals(found);
     if found.iter().all(|found| !found.overview.log.exists) {
         text += "Warning: only a database is used. Members that were added after it was saved may not stop for this \
@@ -162,7 +162,7 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
 }
 
 /// `first` is the `--data-dir`.
-pub fn identity_warnings(first: &Assessment, own: &Member, options: &Options) -> String {
+pub(crate) fn identity_warnings(first: &Assessment, own: &Member, options: &RecoverOptions) -> String {
     let mut text = String::new();
     if own.name.is_empty() {
         text += &format!(

@@ -1,7 +1,7 @@
 //! The refusal to recover while the backup has or may have later writes, with the commands that recover from it.
 
 use backup::Moment;
-use lifecycle::bootstrap::assessment::Plan;
+use lifecycle::Plan;
 
 use super::backup_check::{Comparison, IS_AHEAD, Verdict};
 use crate::Failure;
@@ -24,7 +24,7 @@ pub(super) struct Offer<'a> {
 }
 
 impl Offer<'_> {
-    pub fn refusal(&self, backup: &Comparison, report: &str) -> Failure {
+    pub(crate) fn refusal(&self, backup: &Comparison, report: &str) -> Failure {
         if let Verdict::Ahead { url, summary } = &backup.verdict {
             return Failure::new(IS_AHEAD).advise(format!(
                 "{report}The backup reaches {summary}. Possible data loss: any later write that no WAL here has. If \

@@ -4,8 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lifecycle::bootstrap::assessment;
-use member::cluster::{Member, State};
+use member::{Member, State};
 use world::DynDisk;
 
 use super::display_name;
@@ -13,7 +12,7 @@ use crate::files;
 use crate::print::shell_word;
 
 /// Whether a directory cannot be renamed: a mount point (bind mounts too), a symbolic link, or `.`.
-pub fn is_unmovable(dir: &Path) -> bool {
+pub(crate) fn is_unmovable(dir: &Path) -> bool {
     let Ok(real) = dir.canonicalize() else { return false };
     let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
     // The kernel escapes spaces in this table.
@@ -25,7 +24,7 @@ pub fn is_unmovable(dir: &Path) -> bool {
         || mounts.lines().any(|line| line.split(' ').nth(4) == Some(&escaped))
 }
 
-pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name: OsString = path.into();
     name.push(suffix);
     name.into()
@@ -38,9 +37,9 @@ fn shell_path(path: &Path) -> String {
 }
 
 /// `wal_dir` is the member's separate WAL directory.
-pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
+pub(crate) fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
     // An earlier recovery may have left the path, and `mv` would move a directory into an existing one.
-    let unused_path = |path: PathBuf| assessment::unused_path(disk, &path);
+    let unused_path = |path: PathBuf| lifecycle::unused_path(disk, &path);
     let (old, new, mut commands) = (shell_path(data_dir), shell_path(output), Vec::new());
     // Root may run the recovery for a service that has its own user.
     let creator = files::owner(output).or_else(|| files::owner(Path::new("/proc/self")));
@@ -154,7 +153,7 @@ fn fencing(own: &Member, state: &State) -> String {
 }
 
 /// The next steps for the operator: start the recovered member, then add the others.
-pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
+pub(crate) fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
     let mut text = format!(
         "Next, replace the old data directory with it, and start {} with its usual flags:\n  {}",
         display_name(own),

@@ -4,18 +4,16 @@ use std::path::{Path, PathBuf};
 
 use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
-use lifecycle::bootstrap::assessment::{Assessment, unused_path};
-use lifecycle::bootstrap::{Config, OpenError};
-use lifecycle::succession::{Files, Lineage};
+use lifecycle::{Assessment, Config, Lineage, LineageFiles, OpenError, unused_path};
 use prost::Message;
 use world::DynDisk;
 
-use super::{Options, Recover, refusals, steps};
+use super::{Recover, RecoverOptions, refusals, steps};
 use crate::print::shell_word;
 use crate::{Failure, files};
 
 /// A missing directory is an error, so that a mistyped path does not count as a lost member.
-pub fn examine(disk: &DynDisk, request: &Recover, options: &Options) -> Result<Vec<Assessment>, Failure> {
+pub(crate) fn examine(disk: &DynDisk, request: &Recover, options: &RecoverOptions) -> Result<Vec<Assessment>, Failure> {
     let wal_dirs = &options.compare_wal_dirs;
     if !wal_dirs.is_empty() && wal_dirs.len() != request.compare.len() {
         return Err(Failure::arguments(
@@ -76,16 +74,16 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
     Assessment::read(disk, &config).map_err(failure)
 }
 
-pub fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
-    Files::new(disk, &found.overview.config.member_dir()).lineage().ok()?
+pub(crate) fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
+    LineageFiles::new(disk, &found.overview.config.member_dir()).lineage().ok()?
 }
 
 /// A forced member keeps its cluster ID and its backup state, but not its predecessor's later entries.
-pub fn was_forced(disk: &DynDisk, found: &Assessment) -> bool {
+pub(crate) fn was_forced(disk: &DynDisk, found: &Assessment) -> bool {
     lineage(disk, found).is_some_and(|lineage| lineage.is_forced())
 }
 
-pub fn failure(error: OpenError) -> Failure {
+pub(crate) fn failure(error: OpenError) -> Failure {
     match error {
         OpenError::Disk { path, error } => Failure::new(compat::errno::at_path("access", &path, &error)),
         OpenError::DatabaseLocked(path) => files::open_failure(&bolt::OpenError::Locked, &path),
@@ -93,19 +91,19 @@ pub fn failure(error: OpenError) -> Failure {
     }
 }
 
-pub fn wal_dir(dir: &Path) -> PathBuf {
+pub(crate) fn wal_dir(dir: &Path) -> PathBuf {
     dir.join("member/wal")
 }
 
 /// The WAL directory, if it is given or linked outside `member`.
-pub fn separate_wal(config: &Config) -> Option<PathBuf> {
+pub(crate) fn separate_wal(config: &Config) -> Option<PathBuf> {
     let (real, member) = (config.wal_dir().canonicalize().ok()?, config.member_dir().canonicalize());
     let is_linked = config.wal_dir() == config.default_wal_dir();
     let is_inside = member.is_ok_and(|member| real.starts_with(member));
     (!is_inside).then(|| if is_linked { real } else { config.wal_dir() })
 }
 
-pub fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
+pub(crate) fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
     let names = wal::segments(disk, wal_dir).ok().filter(|names| !names.is_empty())?;
     // The metadata record follows the CRC record with which each segment begins.
     let mut records = wal::Records::open(disk, wal_dir, &names).ok()?;

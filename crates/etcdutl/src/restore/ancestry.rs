@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use lifecycle::bootstrap::restore::RestoredCluster;
-use lifecycle::succession::{Files, Lineage, Predecessor};
+use lifecycle::{Lineage, LineageFiles, Predecessor, RestoredCluster};
 use world::DynDisk;
 
 use crate::Failure;
@@ -18,8 +17,12 @@ pub(crate) struct Ancestry {
 
 impl Ancestry {
     /// An unreadable record of an earlier recovery does not prevent this one.
-    pub fn read<'d>(disk: &DynDisk, predecessor: Predecessor, data_dirs: impl Iterator<Item = &'d Path>) -> Ancestry {
-        let earlier = data_dirs.filter_map(|dir| Files::new(disk, &dir.join("member")).lineage().ok()?);
+    pub(crate) fn read<'d>(
+        disk: &DynDisk,
+        predecessor: Predecessor,
+        data_dirs: impl Iterator<Item = &'d Path>,
+    ) -> Ancestry {
+        let earlier = data_dirs.filter_map(|dir| LineageFiles::new(disk, &dir.join("member")).lineage().ok()?);
         Ancestry {
             predecessor,
             other: None,
@@ -30,7 +33,7 @@ impl Ancestry {
     pub(super) fn record(&self, disk: &DynDisk, member_dir: &Path, new: &RestoredCluster) -> Result<(), Failure> {
         let mut lineage = Lineage::new(new.cluster_id, new.member_id, self.predecessor.clone(), &self.earlier);
         lineage.predecessors.extend(self.other.clone());
-        let recorded = Files::new(disk, member_dir).record_recovered(&lineage);
+        let recorded = LineageFiles::new(disk, member_dir).record_recovered(&lineage);
         recorded.map_err(|error| Failure::new(compat::errno::at_path("write", member_dir, &error)))
     }
 }

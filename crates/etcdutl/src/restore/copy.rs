@@ -16,7 +16,7 @@ const HASH_CHUNK_BYTES: usize = 256 << 10;
 
 /// Copies the first `len` bytes, and returns the SHA-256 of the copy. Hashing has its own thread, because it takes as
 /// long as copying. The caller must sync the copy.
-pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32], Failure> {
+pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32], Failure> {
     let (copied, to_hash) = mpsc::channel();
     let failed = |action, file: &dyn DiskFile, error: io::Error| {
         Failure::new(compat::errno::at_path(action, file.path(), &error))
@@ -40,7 +40,7 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
 }
 
 /// Hashes a file from its start, up to each offset of `ends` in turn, so that it can follow a writer.
-pub fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
+pub(crate) fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
     let (mut hash, mut chunk, mut at) = (Context::new(&SHA256), vec![0; HASH_CHUNK_BYTES], 0);
     for end in ends {
         while at < end {

@@ -6,7 +6,7 @@ use std::path::Path;
 use api::{MemberId, Revision};
 use backend::{Bucket, RevisionKey, schema};
 use bolt::{Db, Options, PageError, ReadTx, TxError, Verify, WriteTx};
-use lifecycle::bootstrap::restore::RestoredCluster;
+use lifecycle::RestoredCluster;
 use world::DynDisk;
 
 use super::Restore;
@@ -25,7 +25,12 @@ pub struct Ready {
 ///
 /// All pages are checked first: a snapshot's checksum proves only that these are
 /// the bytes that a member sent, and its disk may have corrupted them before.
-pub fn prepare(disk: &DynDisk, path: &Path, cluster: &RestoredCluster, restore: &Restore) -> Result<Ready, Failure> {
+pub(crate) fn prepare(
+    disk: &DynDisk,
+    path: &Path,
+    cluster: &RestoredCluster,
+    restore: &Restore,
+) -> Result<Ready, Failure> {
     let options = Options {
         verify: Verify::Always,
         settled: true,
@@ -35,7 +40,7 @@ pub fn prepare(disk: &DynDisk, path: &Path, cluster: &RestoredCluster, restore: 
         let failure = files::open_failure(&error, path);
         failure.advise(format!(
             "{} is corrupt, is not a snapshot, or was copied while a member wrote to it: restore another copy",
-            backup::target::redact(&restore.snapshot.to_string_lossy())
+            backup::redact(&restore.snapshot.to_string_lossy())
         ))
     })?;
     let corrupt = |error: PageError| Failure::new(error.to_string());

@@ -3,18 +3,17 @@
 //! The ID depends on the restore point and the first revision. Members that differ in either reject each other, so they
 //! cannot form one cluster.
 
-use ::backup::History;
-use ::backup::segment::short_hash;
+use ::backup::{History, short_hash};
 use api::ClusterId;
 use compat::zap::{Level, field};
-use lifecycle::bootstrap::restore::RestoredCluster;
+use lifecycle::RestoredCluster;
 use sha2::{Digest, Sha256};
 
 use crate::Failure;
 use crate::backup::Reached;
 use crate::log::Logger;
 
-pub struct Identity<'i> {
+pub(crate) struct Identity<'i> {
     pub cluster: &'i RestoredCluster,
     pub reached: &'i Reached,
     /// Every history of the target.
@@ -22,7 +21,7 @@ pub struct Identity<'i> {
 }
 
 impl Identity<'_> {
-    pub fn cluster_id(&self, start_revision: i64) -> ClusterId {
+    pub(crate) fn cluster_id(&self, start_revision: i64) -> ClusterId {
         let Reached { history, index, .. } = self.reached;
         let text = format!("{} {history} {index} {start_revision}", self.cluster.cluster_id);
         ClusterId(short_hash(Sha256::new().chain_update(text)))
@@ -39,7 +38,7 @@ impl Identity<'_> {
 
     /// Raises the revision by a multiple of `bump`, so that members restored one after another agree although the old
     /// cluster still writes. Half a bump stays free for revisions that clients saw and the backup lacks.
-    pub fn start_revision(&self, bump: u64, given: Option<i64>, logger: Logger) -> Result<i64, Failure> {
+    pub(crate) fn start_revision(&self, bump: u64, given: Option<i64>, logger: Logger) -> Result<i64, Failure> {
         let (revision, highest) = (self.reached.revision, self.highest_besides(None));
         if let Some(start) = given {
             let highest = self.highest_besides(Some(self.cluster_id(start)));
@@ -92,9 +91,8 @@ impl Identity<'_> {
 
 #[cfg(test)]
 mod tests {
-    use ::backup::object::{Meta, SnapshotObject};
-    use ::backup::{HistoryName, Moment};
-    use member::cluster::Member;
+    use ::backup::{HistoryName, Meta, Moment, SnapshotObject};
+    use member::Member;
 
     use super::*;
 
@@ -142,7 +140,7 @@ mod tests {
                 reached: &reached,
                 histories: &histories,
             };
-            second.start_revision(100, given, crate::log::nowhere)
+            second.start_revision(100, given, crate::log::log_nowhere)
         };
         let (own, other) = (first.cluster_id(105), first.cluster_id(106));
         assert_eq!(start_after(own, Some(105)), Ok(105));

@@ -12,14 +12,11 @@ mod identity;
 use std::path::{Path, PathBuf};
 
 use api::ClusterId;
-use backup::Target;
-use backup::state::{Bookmark, State};
-use backup::target::redact;
+use backup::{Bookmark, State, Target, redact};
 use compat::initial_cluster::InitialCluster;
 use compat::url;
 use compat::zap::{Field, Level, display, field};
-use lifecycle::bootstrap::restore::{RestoredCluster, unfinished_log};
-use lifecycle::bootstrap::{Config, OpenError};
+use lifecycle::{Config, OpenError, RestoredCluster, unfinished_log};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::backup::{Catalog, Reached, Selection};
@@ -27,10 +24,10 @@ use crate::log::Logger;
 use crate::recover::SurvivingData;
 use crate::{Failure, files};
 
-pub use crate::backup::Until;
+pub(crate) use crate::backup::Until;
 pub(crate) use ancestry::Ancestry;
 pub(crate) use copy::hash;
-pub use database::Ready;
+pub(crate) use database::Ready;
 use identity::Identity;
 
 /// The size of the SHA-256 that `snapshot save` appends to the database.
@@ -106,7 +103,7 @@ pub fn restore_backup(
 ///
 /// # Errors
 /// As [`restore`].
-pub fn restore_from(
+pub(crate) fn restore_from(
     disk: &DynDisk,
     restore: &Restore,
     surviving_data: SurvivingData,

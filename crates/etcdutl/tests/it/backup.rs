@@ -6,15 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use api::pb::raftpb::Entry;
-use backup::marks::Mark;
-use backup::object::Point;
-use backup::segment::Segment;
-use backup::target::{Item, Store, Upload, with_identity};
-use backup::{History, Moment, Target};
-use etcdutl::backup::{Changes, changes, export, list, verify};
-use etcdutl::print::Format;
-use etcdutl::restore::{Restore, Until, restore, restore_backup};
-use etcdutl::{hashkv::hashkv, log};
+use backup::{History, Item, Mark, Moment, Point, Segment, Store, Target, Upload, with_identity};
+use etcdutl::{Changes, Format, Restore, Until, hashkv, restore, restore_backup};
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
@@ -55,8 +48,8 @@ impl Fixture {
 fn format_1_lists_verifies_restores_and_exports() {
     for kind in ["plain", "encrypted"] {
         let fixture = Fixture::unpack(kind);
-        assert!(verify(&fixture.url).unwrap().contains("is intact"));
-        let listed: Value = serde_json::from_str(&list(&fixture.url, Format::Json).unwrap()).unwrap();
+        assert!(etcdutl::verify_backup(&fixture.url).unwrap().contains("is intact"));
+        let listed: Value = serde_json::from_str(&etcdutl::list_backups(&fixture.url, Format::Json).unwrap()).unwrap();
         let time = |text: &Value| Until::Time(Moment::read_millis(text.as_str().unwrap()).unwrap());
         for (name, until, point) in [
             ("newest", Until::Newest, "end"),
@@ -64,17 +57,22 @@ fn format_1_lists_verifies_restores_and_exports() {
             ("revision", Until::Revision(12), "middle"),
             ("time", time(&fixture.expected["middle"]["time"]), "middle"),
         ] {
-            restore(&disk(), &fixture.restore_request(name, until), log::nowhere).unwrap();
+            restore(&disk(), &fixture.restore_request(name, until), etcdutl::log_nowhere).unwrap();
             fixture.assert_holds(&format!("{name}/member/snap/db"), point);
         }
 
         let file = fixture.dir.path().join("exported.db");
-        export(&disk(), &fixture.url, Until::Revision(12), &file, log::nowhere).unwrap();
+        etcdutl::export_backup(&disk(), &fixture.url, Until::Revision(12), &file, etcdutl::log_nowhere).unwrap();
         assert!(
-            export(&disk(), &fixture.url, Until::Newest, &file, log::nowhere).is_err(),
+            etcdutl::export_backup(&disk(), &fixture.url, Until::Newest, &file, etcdutl::log_nowhere).is_err(),
             "an existing file must not be overwritten"
         );
-        restore(&disk(), &restore_request(&file, &fixture.dir.path().join("file")), log::nowhere).unwrap();
+        restore(
+            &disk(),
+            &restore_request(&file, &fixture.dir.path().join("file")),
+            etcdutl::log_nowhere,
+        )
+        .unwrap();
         fixture.assert_holds("file/member/snap/db", "middle");
     }
 }
@@ -90,7 +88,7 @@ fn points_outside_the_backup_are_refused() {
         Until::Index(99),
     ];
     for until in outside {
-        let failure = restore(&disk(), &fixture.restore_request("new", until), log::nowhere).unwrap_err();
+        let failure = restore(&disk(), &fixture.restore_request("new", until), etcdutl::log_nowhere).unwrap_err();
         assert!(failure.text.contains("is not in the backup"), "{failure:?}");
         assert!(!fixture.dir.path().join("new").exists());
     }
@@ -100,7 +98,12 @@ fn points_outside_the_backup_are_refused() {
 fn the_cluster_id_depends_on_the_restore_point() {
     let fixture = Fixture::unpack("plain");
     let identity = |name: &str, revision| {
-        restore(&disk(), &fixture.restore_request(name, Until::Revision(revision)), log::nowhere).unwrap();
+        restore(
+            &disk(),
+            &fixture.restore_request(name, Until::Revision(revision)),
+            etcdutl::log_nowhere,
+        )
+        .unwrap();
         let wal = fixture.dir.path().join(name).join("member/wal");
         wal::read(&disk(), &wal, &Default::default()).unwrap().metadata
     };
@@ -113,12 +116,12 @@ fn history_shows_each_change_of_a_key() {
     let fixture = Fixture::unpack("encrypted");
     let found = |key: &str, is_prefix| {
         let (key, since) = (key.as_bytes(), None);
-        let text = changes(
+        let text = etcdutl::backup_changes(
             &disk(),
             &fixture.url,
             &Changes { key, is_prefix, since },
             Format::Json,
-            log::nowhere,
+            etcdutl::log_nowhere,
         );
         serde_json::from_str::<Vec<Value>>(&text.unwrap()).unwrap()
     };
@@ -152,11 +155,11 @@ fn segments_of_two_clusters_neither_verify_nor_restore() {
         std::fs::write(history.join(file), bytes).unwrap();
     };
     append_after(17);
-    assert!(verify(&fixture.url).unwrap().contains("is intact"));
+    assert!(etcdutl::verify_backup(&fixture.url).unwrap().contains("is intact"));
     append_after(18);
-    let failure = verify(&fixture.url).unwrap_err();
+    let failure = etcdutl::verify_backup(&fixture.url).unwrap_err();
     assert!(failure.text.contains("two clusters wrote to it, from index 18"), "{failure:?}");
-    let failure = restore(&disk(), &fixture.restore_request("new", Until::Newest), log::nowhere).unwrap_err();
+    let failure = restore(&disk(), &fixture.restore_request("new", Until::Newest), etcdutl::log_nowhere).unwrap_err();
     assert!(failure.text.contains("another cluster wrote it"), "{failure:?}");
 }
 
@@ -169,7 +172,12 @@ fn a_truncated_encrypted_snapshot_is_passed_over_for_the_previous_one() {
     // Within the payload, and within the header.
     for len in [10_000, 50] {
         file.set_len(len).unwrap();
-        restore(&disk(), &fixture.restore_request(&len.to_string(), Until::Newest), log::nowhere).unwrap();
+        restore(
+            &disk(),
+            &fixture.restore_request(&len.to_string(), Until::Newest),
+            etcdutl::log_nowhere,
+        )
+        .unwrap();
         fixture.assert_holds(&format!("{len}/member/snap/db"), "end");
     }
 }
@@ -230,6 +238,6 @@ fn a_restore_finds_a_segment_that_was_merged_after_its_listing() {
     target.put(&replaced, &bytes).unwrap();
     let target = Target::on(Arc::new(MergingStore { target, replaced, merged }), &fixture.url);
     let request = fixture.restore_request("new", Until::Newest);
-    let (_, reached) = restore_backup(&disk(), &request, &target, None, log::nowhere).unwrap();
+    let (_, reached) = restore_backup(&disk(), &request, &target, None, etcdutl::log_nowhere).unwrap();
     assert_eq!(reached.index, tip + 1);
 }

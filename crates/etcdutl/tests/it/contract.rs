@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use compat::cobra::{Command, Flag};
-use etcdutl::commands::{ETCDUTL, Run};
+use etcdutl::{ETCDUTL, Run};
 
 use crate::fixtures::data;
 

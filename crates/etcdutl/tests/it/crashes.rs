@@ -4,10 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use etcdutl::defrag::defrag;
-use etcdutl::log;
-use etcdutl::restore::restore;
-use lifecycle::bootstrap::{self, Config};
+use etcdutl::{defrag, restore};
+use lifecycle::Config;
 use world::sim::{ENOSPC, Fault, SimDisk};
 use world::{DynDisk, OpenMode};
 
@@ -29,7 +27,7 @@ fn new_disk() -> SimDisk {
 
 fn restore_on(disk: &DynDisk) -> bool {
     let request = restore_request(Path::new("/data/saved.db"), Path::new(DATA_DIR));
-    restore(disk, &request, log::nowhere).is_ok()
+    restore(disk, &request, etcdutl::log_nowhere).is_ok()
 }
 
 #[derive(Debug, PartialEq)]
@@ -43,9 +41,9 @@ enum Start {
 fn start(disk: &DynDisk) -> Start {
     let mut config = Config::single("m0", PathBuf::from(DATA_DIR), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
     config.initial_cluster_token = "fx-restored".into();
-    match bootstrap::open(disk, &config, Duration::ZERO, 1) {
+    match lifecycle::open(disk, &config, Duration::ZERO, 1) {
         Err(_) => Start::Refused,
-        Ok(opened) if opened.notes.contains(&bootstrap::Note::Created) => {
+        Ok(opened) if opened.notes.contains(&lifecycle::Note::Created) => {
             assert_eq!(opened.store.revision(), 1, "a new WAL was created for a restored database");
             Start::New
         }
@@ -103,12 +101,12 @@ fn a_restore_that_runs_out_of_space_removes_only_its_own_files() {
     request.wal_dir = Some("/data/wal".into());
     let reference = new_disk();
     let before = (reference.calls(), tree(&reference, Path::new("/")));
-    restore(&reference.dyn_disk(), &request, log::nowhere).unwrap();
+    restore(&reference.dyn_disk(), &request, etcdutl::log_nowhere).unwrap();
     let mut failures = 0;
     for at in before.0 + 1..=reference.calls() {
         let disk = new_disk();
         disk.fault_at(at, Fault::Errno(ENOSPC));
-        if restore(&disk.dyn_disk(), &request, log::nowhere).is_err() {
+        if restore(&disk.dyn_disk(), &request, etcdutl::log_nowhere).is_err() {
             assert_eq!(tree(&disk, Path::new("/")), before.1, "after a failure of call {at}");
             failures += 1;
         }
@@ -122,7 +120,7 @@ fn a_defragmentation_that_runs_out_of_space_leaves_the_database_and_no_copy() {
     assert!(restore_on(&disk.dyn_disk()));
     let before = tree(&disk, Path::new(DATA_DIR));
     disk.set_free_bytes(Some(16 << 10));
-    let failure = defrag(&disk.dyn_disk(), Path::new(DATA_DIR), log::nowhere).unwrap_err();
+    let failure = defrag(&disk.dyn_disk(), Path::new(DATA_DIR), etcdutl::log_nowhere).unwrap_err();
     assert!(failure.text.to_lowercase().contains("no space left"), "{failure}");
     assert_eq!(tree(&disk, Path::new(DATA_DIR)), before);
     disk.set_free_bytes(None);

@@ -7,8 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bolt::{Db, Options};
-use etcdutl::restore::restore;
-use etcdutl::{Failure, defrag::defrag, hashkv::hashkv, log, migrate::migrate, status::status};
+use etcdutl::{Failure, defrag, hashkv, migrate, restore, status};
 
 use crate::fixtures::{disk, restore_request, snapshot, unpack};
 
@@ -24,7 +23,7 @@ fn try_restore(content: &[u8], skip_hash_check: bool) -> Result<i64, String> {
     fs::create_dir(&target).unwrap();
     let mut request = restore_request(&file, &target);
     request.skip_hash_check = skip_hash_check;
-    restore(&disk(), &request, log::nowhere)
+    restore(&disk(), &request, etcdutl::log_nowhere)
         .map(|ready| ready.revision)
         .map_err(|failure| {
             assert_eq!(fs::read_dir(&target).unwrap().count(), 0, "a failed restore left files");
@@ -88,11 +87,11 @@ fn existing_directories_are_not_overwritten() {
     fs::write(at("saved.db"), snapshot()).unwrap();
     fs::create_dir_all(at("taken/member")).unwrap();
     fs::create_dir(at("wal")).unwrap();
-    let refused = restore(&disk(), &restore_request(&at("saved.db"), &at("taken")), log::nowhere).unwrap_err();
+    let refused = restore(&disk(), &restore_request(&at("saved.db"), &at("taken")), etcdutl::log_nowhere).unwrap_err();
     assert!(refused.text.ends_with("taken\" not empty or could not be read"), "{refused}");
     let mut with_wal_dir = restore_request(&at("saved.db"), &at("new"));
     with_wal_dir.wal_dir = Some(at("wal"));
-    let refused = restore(&disk(), &with_wal_dir, log::nowhere).unwrap_err();
+    let refused = restore(&disk(), &with_wal_dir, etcdutl::log_nowhere).unwrap_err();
     assert!(refused.text.ends_with("wal\" exists"), "{refused}");
     assert_eq!(fs::read_dir(at("taken/member")).unwrap().count(), 0);
     assert!(!at("new").exists());
@@ -108,7 +107,7 @@ fn same_token_gives_the_old_member_id() {
     let restored = |name: &str, token: &str| {
         let mut request = restore_request(&file, &dir.path().join(name));
         request.initial_cluster_token = token.into();
-        restore(&disk(), &request, log::nowhere).unwrap();
+        restore(&disk(), &request, etcdutl::log_nowhere).unwrap();
         let db = Db::open(&disk(), &dir.path().join(name).join("member/snap/db"), Options::default()).unwrap();
         let read = db.begin_read();
         let members = read
@@ -142,12 +141,12 @@ fn locked_database_is_refused() {
             "{message}"
         );
     };
-    assert_locked(defrag(&disk(), &data_dir, log::nowhere));
-    assert_locked(migrate(&disk(), &data_dir, "3.7", false, log::nowhere));
+    assert_locked(defrag(&disk(), &data_dir, etcdutl::log_nowhere));
+    assert_locked(migrate(&disk(), &data_dir, "3.7", false, etcdutl::log_nowhere));
     assert_locked(hashkv(&disk(), &database, 0).map(drop));
     assert_locked(status(&disk(), &database).map(drop));
     drop(running);
-    defrag(&disk(), &data_dir, log::nowhere).unwrap();
+    defrag(&disk(), &data_dir, etcdutl::log_nowhere).unwrap();
     assert_eq!(
         names(&data_dir.join("member/snap")),
         ["0000000000000001-0000000000000001.snap", "db"]

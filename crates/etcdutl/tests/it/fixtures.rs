@@ -5,38 +5,37 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use etcdutl::restore::{Restore, Until};
+use etcdutl::{Restore, Until};
 use flate2::read::GzDecoder;
-use world::DynDisk;
-use world::os::OsDisk;
+use world::{DynDisk, OsDisk};
 
-pub fn data(name: &str) -> PathBuf {
+pub(crate) fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(name)
 }
 
-pub fn gunzip(name: &str) -> Vec<u8> {
+pub(crate) fn gunzip(name: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     GzDecoder::new(File::open(data(name)).unwrap()).read_to_end(&mut bytes).unwrap();
     bytes
 }
 
 /// A snapshot of etcd 3.7.1, saved by its etcdctl.
-pub fn snapshot() -> Vec<u8> {
+pub(crate) fn snapshot() -> Vec<u8> {
     gunzip("fixtures/snapshots/3.7.1-good.db.gz")
 }
 
 /// Unpacks a data directory that etcd wrote. Its files lack their trailing holes.
-pub fn unpack(name: &str, to: &Path) {
+pub(crate) fn unpack(name: &str, to: &Path) {
     let packed = File::open(data(&format!("fixtures/data-dirs/{name}.tar.gz"))).unwrap();
     tar::Archive::new(GzDecoder::new(packed)).unpack(to).unwrap();
 }
 
-pub fn disk() -> DynDisk {
+pub(crate) fn disk() -> DynDisk {
     Arc::new(OsDisk::without_sync())
 }
 
 /// The flags with which etcd's etcdutl restored the fixtures.
-pub fn restore_request(snapshot: &Path, data_dir: &Path) -> Restore {
+pub(crate) fn restore_request(snapshot: &Path, data_dir: &Path) -> Restore {
     Restore {
         snapshot: snapshot.to_owned(),
         until: Until::Newest,

@@ -10,8 +10,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
-use etcdutl::log;
-use etcdutl::restore::restore;
+use etcdutl::restore;
 use serde_json::Value;
 
 use crate::fixtures::{data, disk, gunzip, restore_request};
@@ -173,7 +172,12 @@ fn output_matches_the_golden_files() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     fs::write(dir.join("snap.db"), gunzip("golden/etcdutl-snap.db.gz")).unwrap();
-    restore(&disk(), &restore_request(&dir.join("snap.db"), &dir.join("m0")), log::nowhere).unwrap();
+    restore(
+        &disk(),
+        &restore_request(&dir.join("snap.db"), &dir.join("m0")),
+        etcdutl::log_nowhere,
+    )
+    .unwrap();
     let read = |name: &str| fs::read_to_string(data(name)).unwrap();
     let steps = read("../suites/golden/etcdutl.jsonl");
     let steps = steps.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());

@@ -10,12 +10,8 @@ use api::pb::raftpb::{Entry, EntryType, HardState};
 use api::pb::{membershippb, walpb};
 use backend::{Backend, Batch, Bucket, Options, schema};
 use bytes::Bytes;
-use etcdutl::recover::{self, Recover, recover, recover_with};
-use etcdutl::restore::{Restore, restore};
-use etcdutl::status::status;
-use etcdutl::{Failure, log};
-use member::cluster::{Member, MemberChange, load};
-use member::propose::{Body, wrap};
+use etcdutl::{Failure, Recover, Restore, recover, restore, status};
+use member::{Body, Member, MemberChange, load_cluster};
 use prost::Message;
 use wal::{Wal, WalBatch};
 
@@ -43,7 +39,7 @@ impl Cluster {
                 initial_advertise_peer_urls: url(member),
                 ..restore_request(&file, &temp.path().join(format!("m{member}")))
             };
-            restore(&disk(), &request, log::line).unwrap();
+            restore(&disk(), &request, etcdutl::log_line).unwrap();
         }
         Cluster { temp, voters }
     }
@@ -63,7 +59,8 @@ impl Cluster {
             term: Some(1),
             conf_state: None,
         };
-        let mut opened = Wal::open(&disk(), &self.dir(member).join("member/wal"), &start).unwrap();
+        let mut opened =
+            Wal::open(&disk(), &self.dir(member).join("member/wal"), &start, wal::Options::default()).unwrap();
         let last = opened.wal.last_index();
         let entries: Vec<Entry> = entries
             .iter()
@@ -101,7 +98,10 @@ impl Cluster {
                 id: number + 1,
                 ..RequestHeader::default()
             };
-            (EntryType::EntryNormal, wrap(&header, Body::Put, &request.encode_to_vec()))
+            (
+                EntryType::EntryNormal,
+                member::wrap_request(&header, Body::Put, &request.encode_to_vec()),
+            )
         };
         self.append(member, &(0..count).map(put).collect::<Vec<_>>());
     }
@@ -112,7 +112,7 @@ impl Cluster {
 
     fn members(&self, member: u64) -> Vec<Member> {
         let (backend, _committer) = Backend::open(&disk(), &self.database(member), Options::default()).unwrap();
-        load(&backend.view()).unwrap().members.into_values().collect()
+        load_cluster(&backend.view()).unwrap().members.into_values().collect()
     }
 
     fn id_of(&self, member: u64) -> u64 {
@@ -157,7 +157,7 @@ impl Cluster {
             output_dir: Some(self.temp.path().join("new")),
             bump_revision: 1000,
         };
-        let result = recover(&disk(), &request, log::line);
+        let result = recover(&disk(), &request, &etcdutl::RecoverOptions::default(), etcdutl::log_line);
         for (dir, before) in dirs.drain(..).zip(before) {
             assert!(content(&dir) == before, "{} was changed", dir.display());
         }
@@ -258,7 +258,8 @@ fn a_member_that_has_run_is_no_witness_with_a_new_wal() {
                     client_urls: vec!["http://127.0.0.1:1".into()],
                 }),
             };
-            let entry = wrap(&RequestHeader::default(), Body::ClusterMemberAttrSet, &request.encode_to_vec());
+            let entry =
+                member::wrap_request(&RequestHeader::default(), Body::ClusterMemberAttrSet, &request.encode_to_vec());
             cluster.append(0, &[(EntryType::EntryNormal, entry)]);
         }
         let expected = ["restarted on an empty or restored disk", "that reached only m1, m2."];
@@ -433,7 +434,7 @@ fn recovers_from_a_learner() {
 fn recovers_from_a_removed_member() {
     let cluster = Cluster::new(3, "a");
     cluster.put(2, 2);
-    let remove = MemberChange::Remove(cluster.id_of(2)).to_entry(99);
+    let remove = MemberChange::Remove(cluster.id_of(2)).to_entry(99, None);
     cluster.append(2, &[(EntryType::EntryConfChange, remove)]);
     assert_contains(
         &cluster.recover(&[2]).unwrap(),
@@ -456,7 +457,7 @@ fn recover_with_options(
     cluster: &Cluster,
     data_dir: &Path,
     compare: &[PathBuf],
-    options: &recover::Options,
+    options: &etcdutl::RecoverOptions,
 ) -> Result<String, Failure> {
     let request = Recover {
         data_dir: data_dir.to_owned(),
@@ -464,13 +465,13 @@ fn recover_with_options(
         output_dir: Some(cluster.temp.path().join("new")),
         bump_revision: 1000,
     };
-    recover_with(&disk(), &request, options, log::nowhere)
+    recover(&disk(), &request, options, etcdutl::log_nowhere)
 }
 
 #[test]
 fn a_mistyped_directory_is_refused_and_a_dry_run_writes_nothing() {
     let cluster = Cluster::new(3, "a");
-    let dry_run = recover::Options {
+    let dry_run = etcdutl::RecoverOptions {
         is_dry_run: true,
         ..Default::default()
     };
@@ -496,7 +497,7 @@ fn the_printed_commands_run_with_a_separate_wal_and_odd_names() {
     let (data, wal) = (cluster.temp.path().join("it's data"), cluster.temp.path().join("the $wal"));
     fs::rename(cluster.dir(0).join("member/wal"), &wal).unwrap();
     fs::rename(cluster.dir(0), &data).unwrap();
-    let mut options = recover::Options {
+    let mut options = etcdutl::RecoverOptions {
         is_dry_run: true,
         ..Default::default()
     };

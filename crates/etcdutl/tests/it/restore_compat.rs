@@ -6,9 +6,7 @@ use std::path::Path;
 
 use api::pb::raftpb::{ConfState, Entry, HardState};
 use api::pb::walpb;
-use etcdutl::restore::restore;
-use etcdutl::status::{Status, status};
-use etcdutl::{hashkv::hashkv, log};
+use etcdutl::{Status, hashkv, restore, status};
 use mvcc::HashKv;
 
 use crate::fixtures::{disk, restore_request, snapshot, unpack};
@@ -65,7 +63,7 @@ fn compare(theirs: &str, bump: u64) {
     unpack(theirs, temp.path());
     let mut request = restore_request(&file, &ours);
     (request.bump_revision, request.mark_compacted) = (bump, bump > 0);
-    restore(&disk(), &request, log::nowhere).unwrap();
+    restore(&disk(), &request, etcdutl::log_nowhere).unwrap();
     assert_eq!(read(&ours), read(&temp.path().join(theirs)));
 }
 
@@ -77,7 +75,7 @@ fn both_meta_pages_hold_the_restored_state() {
     fs::write(&file, snapshot()).unwrap();
     let mut request = restore_request(&file, &dir);
     (request.bump_revision, request.mark_compacted) = (1_000_000, true);
-    restore(&disk(), &request, log::nowhere).unwrap();
+    restore(&disk(), &request, etcdutl::log_nowhere).unwrap();
     let database = dir.join("member/snap/db");
     let expected = hashkv(&disk(), &database, 0).unwrap();
     let intact = fs::read(&database).unwrap();

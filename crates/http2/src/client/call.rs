@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::response::{ResponseHead, reset_status};
-use super::{CallError, Command, NewCall, Options, Queue, connection_lost};
+use super::{CallError, ClientOptions, Command, NewCall, Queue, connection_lost};
 use crate::channel::{Outgoing, Shared};
 use crate::deadlines::Deadlines;
 use crate::driver::Role;
@@ -47,7 +47,7 @@ enum Kind {
 pub(super) struct ClientConnection {
     wire: Wire<Call>,
     ready: Arc<Ready>,
-    options: Options,
+    options: ClientOptions,
     queue: Arc<Queue>,
     /// Calls that wait for a stream, because of the server's `MAX_CONCURRENT_STREAMS`.
     waiting: VecDeque<Command>,
@@ -57,7 +57,7 @@ pub(super) struct ClientConnection {
 }
 
 impl ClientConnection {
-    pub(super) fn new(options: Options, queue: Arc<Queue>, ready: Arc<Ready>) -> ClientConnection {
+    pub(super) fn new(options: ClientOptions, queue: Arc<Queue>, ready: Arc<Ready>) -> ClientConnection {
         let limits = Limits {
             stream_window: options.initial_stream_window,
             connection_window: options.initial_connection_window,
@@ -419,7 +419,7 @@ impl Role for ClientConnection {
     }
 }
 
-fn request_fields(encoder: &mut Encoder, out: &mut Vec<u8>, options: &Options, call: &NewCall) {
+fn request_fields(encoder: &mut Encoder, out: &mut Vec<u8>, options: &ClientOptions, call: &NewCall) {
     use Indexing::{Index, Plain};
     encoder.field(out, b":method", b"POST", Index);
     encoder.field(out, b":scheme", options.scheme.as_bytes(), Index);

@@ -25,7 +25,7 @@ use call::ClientConnection;
 
 /// Settings of a client connection.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ClientOptions {
     /// `:scheme`.
     pub scheme: &'static str,
     /// `:authority`.
@@ -46,9 +46,9 @@ pub struct Options {
     pub keepalive_without_streams: bool,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for ClientOptions {
+    fn default() -> ClientOptions {
+        ClientOptions {
             scheme: "http",
             authority: String::from("localhost"),
             user_agent: String::from("quorate-http2"),
@@ -164,7 +164,7 @@ pub struct Client {
 
 /// Returns a handle and the connection's future, which the caller must spawn. The future sends the preface, and
 /// completes when the connection closes.
-pub fn connect<IO>(io: IO, options: Options) -> (Client, impl Future<Output = ()> + Send)
+pub fn connect<IO>(io: IO, options: ClientOptions) -> (Client, impl Future<Output = ()> + Send)
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send,
 {

@@ -26,7 +26,7 @@ pub(super) struct Autotune {
 
 impl Autotune {
     /// Our SETTINGS were sent just now.
-    pub fn new() -> Autotune {
+    pub(crate) fn new() -> Autotune {
         Autotune {
             round_trip: None,
             since: Instant::now(),
@@ -34,7 +34,7 @@ impl Autotune {
         }
     }
 
-    pub fn acknowledged(&mut self, now: Instant) {
+    pub(crate) fn acknowledged(&mut self, now: Instant) {
         self.round_trip.get_or_insert(now - self.since);
         self.since = now;
     }

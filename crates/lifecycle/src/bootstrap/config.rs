@@ -7,7 +7,7 @@ use std::time::Duration;
 use world::DynDisk;
 
 use super::{ExistingCluster, OpenError};
-use crate::repair::Files;
+use crate::repair::RepairFiles;
 
 /// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ pub struct RaftLog(pub Arc<dyn raft::Logger>);
 
 impl Default for RaftLog {
     fn default() -> RaftLog {
-        RaftLog(Arc::new(raft::logger::Silent))
+        RaftLog(Arc::new(raft::Silent))
     }
 }
 
@@ -149,8 +149,8 @@ impl Config {
         self.snap_dir().join("db")
     }
 
-    pub fn repair_files(&self, disk: &DynDisk) -> Files {
-        Files::new(disk, &self.member_dir(), &self.wal_dir())
+    pub fn repair_files(&self, disk: &DynDisk) -> RepairFiles {
+        RepairFiles::new(disk, &self.member_dir(), &self.wal_dir())
     }
 
     /// Wraps the failure of an operation in the `member` directory.

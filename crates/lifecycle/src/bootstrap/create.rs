@@ -5,7 +5,7 @@ use std::path::Path;
 use api::pb::etcdserverpb::Metadata;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
-use member::cluster::{Member, MemberChange, id};
+use member::{Member, MemberChange};
 use prost::Message;
 use wal::{Opened, Wal, WalBatch};
 use world::{DynDisk, OpenMode};
@@ -52,7 +52,7 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, Op
         node_id: Some(own.0),
         cluster_id: Some(cluster.0),
     };
-    Wal::create_with(disk, &config.wal_dir(), &metadata.encode_to_vec(), config.wal_options)?.close()?;
+    Wal::create(disk, &config.wal_dir(), &metadata.encode_to_vec(), config.wal_options)?.close()?;
     Ok(members)
 }
 
@@ -148,7 +148,7 @@ fn members_of_formation(config: &Config, formation: u32) -> Result<Vec<Member>, 
 
 /// The [`Config::formation`] with which these flags give this cluster ID, if any does. Unless it is 0, `ids` must
 /// include an initial member's.
-pub fn formation_of(config: &Config, cluster: ClusterId, ids: impl Iterator<Item = MemberId>) -> Option<u32> {
+pub(crate) fn formation_of(config: &Config, cluster: ClusterId, ids: impl Iterator<Item = MemberId>) -> Option<u32> {
     let derived = members_of_formation(config, 0).ok()?;
     let differences = ids.flat_map(|id| derived.iter().map(move |member| id.0 ^ member.id));
     let mut candidates = differences.filter_map(|difference| u32::try_from(difference).ok()).chain([0]);
@@ -162,7 +162,7 @@ pub(super) fn own_id(config: &Config, members: &[Member]) -> MemberId {
 
 pub(super) fn cluster_id(members: &[Member]) -> ClusterId {
     let ids: Vec<MemberId> = members.iter().map(Member::id).collect();
-    id::cluster_id(&ids)
+    member::derive_cluster_id(&ids)
 }
 
 /// Fills the empty WAL of a new cluster: one committed entry per initial member, in ID order, at term 1. All initial
@@ -190,8 +190,8 @@ pub(super) fn finish(
     // empty WAL. Its ID is no initial member's, and the leader will send it the first entries.
     // Random IDs cannot be compared with the flags, but an initial member is either alone or has the marker. The
     // marker alone proves nothing: it can be left from an earlier attempt that created no WAL.
-    let is_initial =
-        id::cluster_id(&[member]) == cluster || Unconfirmed::new(disk, config).exists().map_err(config.disk_error())?;
+    let is_initial = member::derive_cluster_id(&[member]) == cluster
+        || Unconfirmed::new(disk, config).exists().map_err(config.disk_error())?;
     let may_have_joined = !is_initial || config.auto_join || cluster_id(&members) == cluster || !log.entries.is_empty();
     if may_have_joined && members.iter().all(|initial| initial.id() != member) {
         return Ok(());
@@ -234,6 +234,6 @@ pub(super) fn conf_entry(change: &MemberChange, index: u64, term: u64) -> raftpb
         r#type: Some(raftpb::EntryType::EntryConfChange as i32),
         term: Some(term),
         index: Some(index),
-        data: Some(change.to_entry(0)),
+        data: Some(change.to_entry(0, None)),
     }
 }

@@ -1,8 +1,7 @@
 //! Which startup errors mean that stored data is damaged, and what the operator can do then.
 
 use backend::BackendError;
-use member::cluster::LoadError;
-use member::replicate::StartError;
+use member::{LoadError, StartError};
 use mvcc::MvccError;
 use wal::{SnapError, WalError};
 use world::DynDisk;
@@ -18,12 +17,12 @@ const NEXT_STEP: &str = "while the other members have a quorum, move this member
 
 impl OpenError {
     /// The next step, if the error shows damaged data.
-    pub fn advice(&self) -> Option<&'static str> {
+    pub(crate) fn advice(&self) -> Option<&'static str> {
         self.evidence().map(|_| NEXT_STEP)
     }
 
     /// The damage that the error shows, if any.
-    pub fn quarantine(&self) -> Option<Quarantine> {
+    pub(crate) fn quarantine(&self) -> Option<Quarantine> {
         self.evidence().map(|evidence| Quarantine::new(evidence, self))
     }
 
@@ -41,7 +40,7 @@ impl OpenError {
             OpenError::Wal(WalError::Disk { call, source, .. })
             | OpenError::Snap(SnapError::Disk { call, source, .. })
             | OpenError::Backend(BackendError::Open(backend::OpenError::Disk { action: call, source, .. })) => {
-                *call == "read" && world::disk::is_io_error(source)
+                *call == "read" && world::is_io_error(source)
             }
             _ => false,
         }

@@ -3,15 +3,10 @@
 use std::path::Path;
 
 use backend::{Backend, Batch, Bucket, Checksums, Committer, Options, schema};
-use member::alarms::Alarms;
-use member::auth::Auth;
-use member::cluster::{self, State, store as cluster_store};
-use member::database::{self, DatabaseFile};
-use member::lessor::{LeaseWriter, Lessor, LessorConfig};
 use member::limits::SYNCED_CHECKSUMS_FACTOR;
+use member::{Alarms, Auth, DatabaseFile, LeaseWriter, Lessor, LessorConfig, State};
 use mvcc::{LeaseSink, Store, StoreOptions, Writer};
-use world::recovery::{RecoveryPath, mark};
-use world::{DynDisk, OpenMode};
+use world::{DynDisk, OpenMode, RecoveryPath, mark};
 
 use super::{Config, Note, OpenError, lost};
 use crate::repair::Evidence;
@@ -93,7 +88,7 @@ pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
 
 impl Database {
     /// Opens the file, or creates an empty one, unless `options` are read-only.
-    pub fn open(disk: &DynDisk, path: &Path, options: Options) -> Result<Database, OpenError> {
+    pub(crate) fn open(disk: &DynDisk, path: &Path, options: Options) -> Result<Database, OpenError> {
         match Backend::open(disk, path, options) {
             Ok((backend, committer)) => Database::of(backend, committer, path),
             Err(error) if error.is_locked() => Err(OpenError::DatabaseLocked(path.to_owned())),
@@ -102,7 +97,7 @@ impl Database {
     }
 
     /// Reads all that a member keeps in memory. That verifies the file, unless the checksum file replaces the scan.
-    pub fn load(&mut self, disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<Loaded, OpenError> {
+    pub(crate) fn load(&mut self, disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<Loaded, OpenError> {
         self.init_auth_revision()?;
         let lessor = Lessor::new(LessorConfig {
             min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
@@ -127,9 +122,9 @@ impl Database {
     }
 
     /// Loads the membership, and checks that this version supports the database. `path` is for the error message.
-    pub fn of(backend: Backend, committer: Committer, path: &Path) -> Result<Database, OpenError> {
-        let state = cluster::load(&backend.view())?;
-        database::check(&backend.view(), &state, path)?;
+    pub(crate) fn of(backend: Backend, committer: Committer, path: &Path) -> Result<Database, OpenError> {
+        let state = member::load_cluster(&backend.view())?;
+        member::check_database(&backend.view(), &state, path)?;
         Ok(Database {
             backend,
             committer,
@@ -147,8 +142,8 @@ impl Database {
     }
 
     /// Corrects a member in memory, and in the file with the next commit.
-    pub fn put_member(&mut self, member: cluster::Member) {
-        cluster_store::put_member(&mut self.pending, &member);
+    pub(crate) fn put_member(&mut self, member: member::Member) {
+        member::put_member(&mut self.pending, &member);
         self.state.members.insert(member.id, member);
     }
 

@@ -3,8 +3,6 @@
 //! Later startups ignore `--initial-cluster`. So each host would go on as a cluster of its own, and all of those would
 //! have the same IDs.
 
-use member::cluster::id;
-
 use super::{Config, OpenError, Opened, refuse};
 
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
@@ -19,7 +17,7 @@ pub fn check_not_default_member(config: &Config, opened: &Opened, names_others: 
     let has_default_url = match opened.cluster.member(opened.member_id) {
         Some(stored) => stored.peer_urls == default_urls,
         // It was killed before its first commit.
-        None => opened.member_id == id::member_id(&default_urls, DEFAULT_TOKEN, None),
+        None => opened.member_id == member::derive_member_id(&default_urls, DEFAULT_TOKEN, None),
     };
     let was_always_alone = opened.members_at_commit == 1 && opened.cluster.removed().is_empty();
     let asks_for_new_cluster = names_others && !config.join_existing && !config.force_new_cluster;

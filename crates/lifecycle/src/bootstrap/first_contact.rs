@@ -54,7 +54,7 @@ impl Unconfirmed {
     }
 
     /// Deletes what a stopped member has written without a confirmation. That is only derived from its flags.
-    pub fn discard_data(&self) -> io::Result<()> {
+    pub(crate) fn discard_data(&self) -> io::Result<()> {
         if !self.exists()? {
             return Ok(());
         }
@@ -116,7 +116,7 @@ impl Opened {
 }
 
 impl FirstContact {
-    pub fn new(local: MemberId, cluster: ClusterId, members: usize) -> FirstContact {
+    pub(crate) fn new(local: MemberId, cluster: ClusterId, members: usize) -> FirstContact {
         FirstContact {
             local,
             cluster,
@@ -170,7 +170,7 @@ mod tests {
     fn the_marker_and_the_discarding_of_data_are_durable() {
         let (disk, config) = (SimDisk::new(), Config::single("m0", "/data".into(), "", ""));
         disk.install_file(&config.db_path(), b"data").unwrap();
-        wal::Wal::create(&disk.dyn_disk(), &config.wal_dir(), b"metadata").unwrap();
+        wal::Wal::create(&disk.dyn_disk(), &config.wal_dir(), b"metadata", wal::Options::default()).unwrap();
         let marker = Unconfirmed::new(&disk.dyn_disk(), &config);
         marker.create().unwrap();
         assert!(disk.unsynced().is_empty(), "{:?}", disk.unsynced());

@@ -11,14 +11,13 @@
 
 use api::MemberId;
 use api::pb::raftpb::Entry;
-use member::cluster::{Member, MemberChange, State};
+use member::{Member, MemberChange, State};
 use wal::{Opened, WalBatch};
-use world::DynDisk;
-use world::recovery::{RecoveryPath, mark};
+use world::{DynDisk, RecoveryPath, mark};
 
 use super::create::conf_entry;
 use super::database::Database;
-use super::lineage::{Files, Predecessor};
+use super::lineage::{LineageFiles, Predecessor};
 use super::{Config, Note, OpenError, ids_of, replay};
 
 /// The peer URL that etcd gives a member that is missing from its own membership. `etcdctl member update` corrects it.
@@ -81,7 +80,7 @@ pub(super) fn new_cluster(
     log.wal.sync()?;
     // After the WAL, so that no member that still belongs to its cluster has this record. If a crash loses it, the old
     // members recognize this one by its removals, as they do a forced etcd.
-    Files::new(disk, &config.member_dir())
+    LineageFiles::new(disk, &config.member_dir())
         .record_forced(cluster, Predecessor::new(Some(cluster), member, &state))
         .map_err(config.disk_error())?;
     mark(RecoveryPath::ClusterForced);

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use api::{ClusterId, MemberId};
-use member::cluster::{Member, id};
+use member::Member;
 
 use super::assessment::{shell_word, without_data};
 use super::{Config, OpenError, refuse};
@@ -88,8 +88,8 @@ fn configured_members(config: &Config) -> Result<Vec<Member>, OpenError> {
 pub(super) fn initial_members(config: &Config) -> Result<Vec<Member>, OpenError> {
     let mut members = configured_members(config)?;
     for member in &mut members {
-        member.id =
-            id::member_id(&member.peer_urls, &config.initial_cluster_token, None).0 ^ u64::from(config.formation);
+        member.id = member::derive_member_id(&member.peer_urls, &config.initial_cluster_token, None).0
+            ^ u64::from(config.formation);
         if member.id == 0 {
             return refuse(format!(
                 "cannot use 0 as member id, which the peer URLs of {:?} result in: use other URLs, or another \
@@ -199,7 +199,7 @@ pub(super) fn find_local_member(config: &Config, existing: &ExistingCluster) -> 
     let own = own.ok_or_else(|| invalid("two existing members have the same peer URLs".into()))?;
     let learners = existing.members.iter().filter(|member| member.is_learner).count();
     if learners > config.max_learners {
-        return refuse(member::cluster::ChangeError::TooManyLearners.to_string());
+        return refuse(member::ChangeError::TooManyLearners.to_string());
     }
     check_never_started(config, existing, &own)?;
     Ok(own)
@@ -207,12 +207,12 @@ pub(super) fn find_local_member(config: &Config, existing: &ExistingCluster) -> 
 
 /// Whether the member's ID was derived from `--initial-cluster`, instead of being drawn by `member add`.
 fn is_initial(config: &Config, existing: &ExistingCluster, member: &Member) -> bool {
-    let derived = id::member_id(&member.peer_urls, &config.initial_cluster_token, None);
+    let derived = member::derive_member_id(&member.peer_urls, &config.initial_cluster_token, None);
     let differs_only_by_formation = u32::try_from(derived.0 ^ member.id).is_ok();
     // A member that joins needs no token. The cluster ID then shows whether all members are still the initial ones.
     let mut ids: Vec<MemberId> = existing.members.iter().map(Member::id).collect();
     ids.sort_unstable();
-    differs_only_by_formation || id::cluster_id(&ids) == existing.cluster_id
+    differs_only_by_formation || member::derive_cluster_id(&ids) == existing.cluster_id
 }
 
 /// A member's WAL holds its votes and acknowledged entries. Rejoining under the same ID with an empty WAL would retract

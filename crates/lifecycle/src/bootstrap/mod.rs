@@ -3,25 +3,25 @@
 //! `docs/internals/data-directory.md#startup` and `docs/internals/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
 //! hang, or start with acknowledged writes lost, startup fails with advice.
 
-pub mod assessment;
+pub(crate) mod assessment;
 mod clean_stop;
 mod config;
 mod create;
 mod damage;
 mod database;
-pub mod default_member;
+pub(crate) mod default_member;
 mod first_contact;
 mod force;
 mod initial;
 pub(crate) mod lineage;
 mod note;
-pub mod offline;
-pub mod repair;
+pub(crate) mod offline;
+pub(crate) mod repair;
 mod replay;
-pub mod restore;
+pub(crate) mod restore;
 pub(crate) mod salvage;
 mod second_wal;
-pub mod unsynced;
+pub(crate) mod unsynced;
 mod v2;
 mod wal_scan;
 
@@ -32,18 +32,10 @@ use std::time::Duration;
 use api::pb::etcdserverpb::Metadata;
 use api::pb::walpb;
 use api::{ClusterId, MemberId, RaftIndex, Term};
-use member::alarms::Alarms;
-use member::apply::{Applier, Parts};
-use member::auth::Auth;
-use member::cluster::{Cluster, LoadError, Member};
-use member::database::{DatabaseFile, UnsupportedDatabase};
-use member::duties::{Duties, DutiesConfig};
-use member::handles::Handles;
-use member::lessor::Lessor;
-use member::propose::RequestIds;
-use member::quota::Quota;
-use member::replicate::Start;
-use member::stats::Progress;
+use member::{
+    Alarms, Applier, Auth, Cluster, DatabaseFile, Duties, DutiesConfig, Handles, Lessor, LoadError, Member, Parts,
+    Progress, Quota, RequestIds, Start, UnsupportedDatabase,
+};
 use prost::Message;
 use wal::{SnapError, Wal, WalError, snap};
 use world::DynDisk;
@@ -52,7 +44,7 @@ use crate::repair::Evidence;
 use assessment::start::Fitting;
 use database::{Database, Loaded};
 use wal_scan::WalScan;
-use world::recovery::{RecoveryPath, mark};
+use world::{RecoveryPath, mark};
 
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
@@ -61,7 +53,7 @@ pub(crate) use create::formation_of;
 pub use first_contact::{FirstContact, Unconfirmed};
 pub use initial::ExistingCluster;
 pub use note::Note;
-pub use replay::apply_conf_changes;
+pub(crate) use replay::apply_conf_changes;
 
 /// Only the member's own user may access its directories.
 const DIR_MODE: u32 = 0o700;
@@ -138,7 +130,7 @@ pub enum OpenError {
     #[error(transparent)]
     Store(#[from] mvcc::MvccError),
     #[error(transparent)]
-    Replicate(#[from] member::replicate::StartError),
+    Replicate(#[from] member::StartError),
     /// Another process has locked the database file. The caller retries; etcd does so indefinitely.
     #[error("{}: the database file is locked by another process", .0.display())]
     DatabaseLocked(PathBuf),
@@ -221,7 +213,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
             initial_peers = create::new_wal(disk, config)?;
             notes.push(Note::Created);
             let start = walpb::Snapshot::default();
-            (start.clone(), Wal::open_with(disk, &config.wal_dir(), &start, config.wal_options)?)
+            (start.clone(), Wal::open(disk, &config.wal_dir(), &start, config.wal_options)?)
         }
     };
     notes.extend(log.repaired.take().map(Note::LogRepaired));

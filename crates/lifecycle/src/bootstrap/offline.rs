@@ -9,13 +9,7 @@ use std::time::Duration;
 use api::pb::raftpb::Entry;
 use api::{ClusterId, MemberId, RaftIndex, Term};
 use backend::{Backend, Committer, Options};
-use member::apply::{Applier, ApplyError, ApplyOutcome, Parts};
-use member::cluster::Cluster;
-use member::database::DatabaseFile;
-use member::entry::Committed;
-use member::propose::RequestIds;
-use member::quota::Quota;
-use member::stats::Progress;
+use member::{Applier, ApplyError, ApplyOutcome, Cluster, Committed, DatabaseFile, Parts, Progress, Quota, RequestIds};
 use mvcc::{Step, Store};
 use world::DynDisk;
 

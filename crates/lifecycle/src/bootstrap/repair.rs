@@ -6,15 +6,14 @@ use std::time::Duration;
 use api::pb::raftpb::{ConfChange, EntryType, HardState};
 use api::{ClusterId, MemberId};
 use backend::BackendError;
-use member::cluster::MemberChange;
-use member::snapshot::Incoming;
+use member::{Incoming, MemberChange};
 use prost::Message;
 use wal::{ReceivedDatabase, WalBatch, snap, v2store};
 use world::DynDisk;
 
 use super::wal_scan::WalScan;
 use super::{Config, Note, OpenError, Opened, database, refuse};
-use crate::repair::{Evidence, Files, Quarantine};
+use crate::repair::{Evidence, Quarantine, RepairFiles};
 
 /// What a member knows without its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +29,7 @@ pub struct Identity {
 ///
 /// # Errors
 /// From the disk.
-pub fn quarantine_of(member: &Opened, files: &Files) -> std::io::Result<Option<Quarantine>> {
+pub fn quarantine_of(member: &Opened, files: &RepairFiles) -> std::io::Result<Option<Quarantine>> {
     files.unmark_replacing()?;
     let found = member.backend.damage().map(|detail| Quarantine::new(Evidence::Database, detail));
     let Some(recorded) = files.quarantine()? else { return Ok(found) };
@@ -78,7 +77,7 @@ pub fn known_damage(disk: &DynDisk, data_dir: &Path) -> Option<String> {
 ///
 /// # Errors
 /// The WAL is unusable too.
-pub fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, OpenError> {
+pub(crate) fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, OpenError> {
     let scan = WalScan::read(disk, config, false)?;
     let path = config.snap_dir().join(snap::file_name(scan.snapshot.term(), scan.snapshot.index()));
     let log = scan.scanned.content()?;
@@ -112,22 +111,6 @@ fn unusable<T>(image: &Incoming, reason: impl std::fmt::Display) -> Result<T, Op
         "the copy of the database at index {} cannot be used: {reason}",
         image.index().0
     ))
-}
-
-/// Verifies the received database of `image`, moves the damaged one aside, and puts the received one in its place. `now`
-/// is the time since the Unix epoch.
-///
-/// # Errors
-/// The image is invalid, or a disk operation failed. The repair can be repeated.
-pub fn install(
-    disk: &DynDisk,
-    config: &Config,
-    (image, mut received): (&Incoming, ReceivedDatabase),
-    quarantine: &Quarantine,
-    now: Duration,
-) -> Result<(), OpenError> {
-    verify(disk, config, image, &mut received)?;
-    install_verified(disk, config, image, received, quarantine, now)
 }
 
 /// The first half of [`install`]. The member may still run.
@@ -201,8 +184,8 @@ mod tests {
         disk.install_file(&config.db_path(), b"damaged").unwrap();
         let mut received = ReceivedDatabase::begin(&disk.dyn_disk(), config.snap_dir(), 7, 1).unwrap();
         received.write(b"no database").unwrap();
-        let (image, found) = (Incoming::new(Default::default()), Quarantine::new(Evidence::Database, "a test"));
-        let error = install(&disk.dyn_disk(), &config, (&image, received), &found, Duration::ZERO).unwrap_err();
+        let image = Incoming::new(Default::default());
+        let error = verify(&disk.dyn_disk(), &config, &image, &mut received).unwrap_err();
         assert!(error.to_string().contains("cannot be used"), "{error}");
         assert_eq!(disk.read_file(&config.db_path()).unwrap(), b"damaged");
     }

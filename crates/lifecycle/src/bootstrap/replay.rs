@@ -2,11 +2,10 @@
 
 use api::MemberId;
 use api::pb::raftpb::{self, EntryType};
-use member::cluster::{Member, MemberChange, State};
-use member::request;
+use member::{Member, MemberChange, State};
 use prost::Message;
-use wal::open::Content;
-use world::recovery::{RecoveryPath, mark};
+use wal::Content;
+use world::{RecoveryPath, mark};
 
 use super::database::Database;
 use super::{Config, OpenError, refuse};
@@ -96,7 +95,7 @@ pub(super) fn membership(
 ///
 /// # Errors
 /// `Refused` if a change cannot be decoded.
-pub fn apply_conf_changes(
+pub(crate) fn apply_conf_changes(
     state: &mut State,
     entries: &[raftpb::Entry],
     applied: u64,
@@ -121,7 +120,7 @@ pub fn apply_conf_changes(
 }
 
 fn check_request(index: u64, data: bytes::Bytes) -> Result<(), OpenError> {
-    match request::decode(data) {
+    match member::decode_request(data) {
         Ok(_) => Ok(()),
         Err(error) => refuse(format!("WAL entry {index}: {error}")),
     }

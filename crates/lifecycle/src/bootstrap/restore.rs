@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use api::pb::etcdserverpb::Metadata;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId, RaftIndex, Term};
-use member::cluster::{Member, MemberChange, State};
-use member::snapshot::DiskSnapshot;
+use member::{DiskSnapshot, Member, MemberChange, State};
 use prost::Message;
 use wal::{Wal, WalBatch};
 use world::DynDisk;
@@ -109,7 +108,7 @@ impl RestoredCluster {
             node_id: Some(self.member_id.0),
             cluster_id: Some(self.cluster_id.0),
         };
-        let mut log = Wal::create_with(disk, dir, &metadata.encode_to_vec(), config.wal_options)?;
+        let mut log = Wal::create(disk, dir, &metadata.encode_to_vec(), config.wal_options)?;
         let added = self.members.iter().cloned().zip(1..);
         let entries: Vec<raftpb::Entry> = added
             .map(|(member, index)| conf_entry(&MemberChange::Add(member), index, term.0))

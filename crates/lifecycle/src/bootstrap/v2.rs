@@ -6,10 +6,9 @@
 
 use api::pb::{raftpb, walpb};
 use backend::schema::StorageVersion;
-use member::cluster::{Member, State};
+use member::{Member, State};
 use wal::{SnapError, snap, v2store};
-use world::DynDisk;
-use world::recovery::{RecoveryPath, mark};
+use world::{DynDisk, RecoveryPath, mark};
 
 use super::database::Database;
 use super::replay::apply_conf_changes;
@@ -24,7 +23,7 @@ pub(super) fn reconcile(
     database: &mut Database,
     notes: &mut Vec<Note>,
 ) -> Result<(), OpenError> {
-    let newer = |version: member::cluster::Version| {
+    let newer = |version: member::Version| {
         (version.major, version.minor) > (StorageVersion::V3_5.major, StorageVersion::V3_5.minor)
     };
     if database.state.storage_version.is_some_and(newer) {

@@ -17,11 +17,11 @@ pub(super) struct WalScan {
 
 impl WalScan {
     /// Locks the segments, so that the WAL can be opened.
-    pub fn read(disk: &DynDisk, config: &Config, is_settled: bool) -> Result<WalScan, OpenError> {
+    pub(crate) fn read(disk: &DynDisk, config: &Config, is_settled: bool) -> Result<WalScan, OpenError> {
         WalScan::find(disk, config, &|start| Scanned::read(disk, &config.wal_dir(), start, is_settled))
     }
 
-    pub fn inspect(disk: &DynDisk, config: &Config) -> Result<WalScan, OpenError> {
+    pub(crate) fn inspect(disk: &DynDisk, config: &Config) -> Result<WalScan, OpenError> {
         WalScan::find(disk, config, &|start| Scanned::inspect(disk, &config.wal_dir(), start))
     }
 
@@ -60,7 +60,7 @@ impl WalScan {
         search()
     }
 
-    pub fn open(self, config: &Config) -> Result<wal::Opened, WalError> {
+    pub(crate) fn open(self, config: &Config) -> Result<wal::Opened, WalError> {
         self.scanned.open(config.wal_options)
     }
 }

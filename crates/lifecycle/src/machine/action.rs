@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
 use bytes::Bytes;
-use member::cluster::Member;
+use member::Member;
 use mvcc::HashKv;
 
 use super::{Fingerprint, Status};

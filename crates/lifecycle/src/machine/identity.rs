@@ -3,7 +3,7 @@
 //! Addresses are reused and names lag, so a response proves nothing by its URL alone.
 
 use api::ClusterId;
-use member::cluster::Member;
+use member::Member;
 
 use super::{Status, token_hash};
 use crate::bootstrap::{Config, ExistingCluster, derive_ids, formation_of};

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::ClusterId;
-use member::cluster::Member;
+use member::Member;
 
 use super::identity::{self, Context};
 use super::repair::{lack_of_room, room_for};
@@ -69,7 +69,7 @@ struct Answers {
 }
 
 impl Join {
-    pub fn empty_for(&self) -> Option<u64> {
+    pub(crate) fn empty_for(&self) -> Option<u64> {
         match (&self.unusable, &self.stage) {
             (Some(_), _) | (_, Stage::List) => None,
             _ => identity::listing(&self.config),

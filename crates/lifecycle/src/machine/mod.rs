@@ -11,7 +11,7 @@ mod checkpoint;
 mod fingerprint;
 mod identity;
 mod join;
-pub mod policy;
+pub(crate) mod policy;
 mod recheck;
 mod repair;
 mod salvage;
@@ -23,10 +23,9 @@ mod tests;
 mod transitions;
 mod witness;
 
-pub use action::{
-    Action, Damage, End, Entry, Event, Level, Local, Note, Observation, Offer, Part, Response, Survey, Task,
-};
-pub use fingerprint::Fingerprint;
+pub(crate) use action::Note;
+pub use action::{Action, Damage, End, Entry, Event, Level, Local, Observation, Offer, Part, Response, Survey, Task};
+pub(crate) use fingerprint::Fingerprint;
 pub use salvage::corruption_to_salvage;
 pub use state::{Health, Phase, State};
 pub use status::{Status, reported_members, token_hash};

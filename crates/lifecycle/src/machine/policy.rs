@@ -2,7 +2,7 @@
 //!
 //! [`Rules::of`] has no default arm, so a new method does not compile until it has a row.
 
-use api::methods::Method;
+use api::Method;
 
 use super::{Health, Phase, State};
 
@@ -126,7 +126,7 @@ pub enum Refusal {
 }
 
 /// Whether every call gets [`Treatment::Hold`], so that the client port need not read it.
-pub fn holds_clients(phase: Phase) -> bool {
+pub(crate) fn holds_clients(phase: Phase) -> bool {
     !matches!(phase, Phase::Serving | Phase::Draining)
 }
 

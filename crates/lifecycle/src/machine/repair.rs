@@ -10,8 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use member::cluster::Member;
-use member::snapshot::Incoming;
+use member::{Incoming, Member};
 
 use super::salvage::Fallback;
 use super::transitions::{POLL_INTERVAL, Pending};
@@ -88,7 +87,7 @@ struct Download {
 }
 
 impl Repair {
-    pub fn has_donor(&self) -> bool {
+    pub(crate) fn has_donor(&self) -> bool {
         self.donor.is_some()
     }
 

@@ -4,7 +4,7 @@ use super::repair::BLOCKED;
 use super::transitions::Pending;
 use super::{Action, End, Entry, Level, Lifecycle, Phase, Task};
 use crate::bootstrap::Opened;
-use crate::repair::{Files, Obstacle};
+use crate::repair::{Obstacle, RepairFiles};
 
 /// What follows if nothing can be salvaged.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) enum Fallback {
 
 /// The corruption that the only member's startup has just found. That member must not run before a salvage was tried,
 /// because its first commit overwrites the previous one, which may be intact.
-pub fn corruption_to_salvage(entry: &Entry, opened: &Opened, files: &Files) -> Option<String> {
+pub fn corruption_to_salvage(entry: &Entry, opened: &Opened, files: &RepairFiles) -> Option<String> {
     let detail = opened.backend.damage()?;
     let is_new = *entry == Entry::Stored && matches!(files.quarantine(), Ok(None));
     (is_new && opened.members_at_commit == 1).then_some(detail)

@@ -1,6 +1,6 @@
 //! The state of a member, and its legal transitions.
 
-use member::fitness::Verdict;
+use member::Verdict;
 
 use crate::repair::Quarantine;
 

@@ -1,8 +1,7 @@
 //! The one message in which a process tells its peers who it is, and in which state.
 
 use api::MemberId;
-use member::cluster::{Cluster, Member, id};
-use member::stats::Progress;
+use member::{Cluster, Member, Progress};
 
 use crate::bootstrap::ExistingCluster;
 
@@ -37,7 +36,7 @@ pub struct Status {
 
 /// Stands for a token in comparisons. A token is no secret: it only tells clusters apart.
 pub fn token_hash(token: &str) -> u64 {
-    id::member_id(&[], token, None).0
+    member::derive_member_id(&[], token, None).0
 }
 
 /// The members that peers are told. A cluster in which none has run invites empty members to form it. While a member
@@ -56,7 +55,7 @@ mod tests {
     use api::{ClusterId, RaftIndex};
 
     use super::*;
-    use member::cluster::State;
+    use member::State;
 
     #[test]
     fn unstarted_members_are_not_reported_during_a_replay() {

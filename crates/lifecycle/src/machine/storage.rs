@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use member::snapshot::Incoming;
+use member::Incoming;
 use wal::ReceivedDatabase;
 use world::DynDisk;
 
@@ -13,7 +13,7 @@ use super::{Damage, Event, Fingerprint, Local, Task};
 use crate::bootstrap::assessment::Overview;
 use crate::bootstrap::salvage::salvage;
 use crate::bootstrap::{self, Config, OpenError, Unconfirmed, repair};
-use crate::repair::{Evidence, Files, Quarantine};
+use crate::repair::{Evidence, Quarantine, RepairFiles};
 
 /// A copy of another member's database, under a temporary name. Dropping it deletes the file.
 struct Copy {
@@ -25,7 +25,7 @@ struct Copy {
 pub struct Storage {
     disk: DynDisk,
     config: Config,
-    files: Files,
+    files: RepairFiles,
     copy: Option<Copy>,
     /// `--backup-to` without credentials, for the advice.
     backup: Option<String>,
@@ -107,7 +107,7 @@ impl Storage {
     fn leftover_bytes(&self) -> u64 {
         let dir = self.config.snap_dir();
         let files = self.judged.as_ref().and_then(|_| self.disk.list(&dir).ok()).unwrap_or_default();
-        let leftovers = files.iter().filter(|file| wal::names::is_leftover(file));
+        let leftovers = files.iter().filter(|file| wal::is_leftover(file));
         leftovers.map(|file| self.files.file_bytes(&dir.join(&file.name))).sum()
     }
 

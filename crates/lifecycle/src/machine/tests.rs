@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use api::methods::{METHODS, Method};
 use api::pb::raftpb;
-use api::{ClusterId, MemberId};
-use member::cluster::Member;
+use api::{ClusterId, METHODS, MemberId, Method};
+use member::Member;
 
 use super::policy::{Refusal, Treatment, treatment};
 use super::*;

@@ -40,7 +40,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub fn begin(cluster: ClusterId, donor: String, witnesses: Vec<String>) -> (Comparison, Action) {
+    pub(crate) fn begin(cluster: ClusterId, donor: String, witnesses: Vec<String>) -> (Comparison, Action) {
         let action = Action::Hash {
             cluster,
             url: donor.clone(),
@@ -55,7 +55,7 @@ impl Comparison {
         (comparison, action)
     }
 
-    pub fn step(&mut self, event: Event) -> Outcome {
+    pub(crate) fn step(&mut self, event: Event) -> Outcome {
         match (self.stage, event) {
             (Stage::DonorHash, Event::Hashed(Some(expected))) => self.await_witness(expected),
             (Stage::DonorHash, Event::Hashed(None)) => {

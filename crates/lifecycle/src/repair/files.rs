@@ -27,15 +27,15 @@ struct Record {
 
 /// The files of one member that concern its repair.
 #[derive(Clone)]
-pub struct Files {
+pub struct RepairFiles {
     pub(crate) disk: DynDisk,
     member_dir: PathBuf,
     pub(crate) wal_dir: PathBuf,
 }
 
-impl Files {
-    pub fn new(disk: &DynDisk, member_dir: &Path, wal_dir: &Path) -> Files {
-        Files {
+impl RepairFiles {
+    pub(crate) fn new(disk: &DynDisk, member_dir: &Path, wal_dir: &Path) -> RepairFiles {
+        RepairFiles {
             disk: disk.clone(),
             member_dir: member_dir.to_owned(),
             wal_dir: wal_dir.to_owned(),
@@ -43,12 +43,12 @@ impl Files {
     }
 
     /// Exists while the member is quarantined.
-    pub fn quarantine_path(&self) -> PathBuf {
+    pub(crate) fn quarantine_path(&self) -> PathBuf {
         self.member_dir.join("quarantine")
     }
 
     /// Holds the files of the last repair.
-    pub fn aside_dir(&self) -> PathBuf {
+    pub(crate) fn aside_dir(&self) -> PathBuf {
         self.member_dir.join(ASIDE)
     }
 
@@ -131,7 +131,7 @@ impl Files {
     }
 
     /// Ends the quarantine without a repair.
-    pub fn release(&self) -> io::Result<()> {
+    pub(crate) fn release(&self) -> io::Result<()> {
         // A full disk may have kept the quarantine from being recorded.
         if self.disk.exists(&self.quarantine_path())? {
             self.disk.remove_file(&self.quarantine_path())?;
@@ -147,7 +147,7 @@ impl Files {
 
     /// The time from the last repair to the recorded quarantine, or else to `found_at`. So a repeat stays one, however
     /// long the operator takes. A failure to read counts as a repeat.
-    pub fn since_last_repair(&self, found_at: Duration) -> Option<Duration> {
+    pub(crate) fn since_last_repair(&self, found_at: Duration) -> Option<Duration> {
         let since = || -> io::Result<_> {
             let found_at = self.quarantined_at()?.unwrap_or(found_at);
             Ok(self.last_repair(found_at)?.map(|last| found_at.saturating_sub(last)))
@@ -175,7 +175,7 @@ impl Files {
     }
 
     fn unverified_path(&self) -> PathBuf {
-        backend::checksums::unverified_marker(&self.member_dir.join("checksums"))
+        backend::unverified_marker(&self.member_dir.join("checksums"))
     }
 
     /// See [`crate::machine::Status::is_verified`].
@@ -205,7 +205,7 @@ impl Files {
         }
     }
 
-    /// What [`Files::delete_earlier_files`] would free beside the database.
+    /// What [`RepairFiles::delete_earlier_files`] would free beside the database.
     pub(crate) fn reclaimable_bytes(&self) -> u64 {
         if !self.disk.exists(&self.repaired_path()).unwrap_or(false) {
             return 0;
@@ -253,7 +253,7 @@ impl Files {
     }
 
     /// Moves all data aside, after the cluster has replaced this member, and ends the quarantine.
-    pub fn set_everything_aside(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
+    pub(crate) fn set_everything_aside(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
         // Keeps a part of the WAL from being taken for the whole.
         self.begin_repair(quarantine, now)?;
         self.unmark_replacing()?;
@@ -344,7 +344,7 @@ mod tests {
     fn a_later_finding_does_not_end_distrust() {
         let disk = SimDisk::new().dyn_disk();
         disk.create_dir_all(Path::new("/member"), 0o700).unwrap();
-        let files = Files::new(&disk, Path::new("/member"), Path::new("/member/wal"));
+        let files = RepairFiles::new(&disk, Path::new("/member"), Path::new("/member/wal"));
         for evidence in [Evidence::Hash, Evidence::Database, Evidence::Hash, Evidence::Database] {
             files.record(&Quarantine::new(evidence, ""), Duration::ZERO).unwrap();
         }
@@ -356,7 +356,7 @@ mod tests {
     fn a_repeat_stays_one_until_an_operator_acts() {
         let disk = SimDisk::new().dyn_disk();
         disk.create_dir_all(Path::new("/member"), 0o700).unwrap();
-        let files = Files::new(&disk, Path::new("/member"), Path::new("/member/wal"));
+        let files = RepairFiles::new(&disk, Path::new("/member"), Path::new("/member/wal"));
         let found = Quarantine::new(Evidence::Database, "");
         files.set_everything_aside(&found, REPEAT_WINDOW).unwrap();
         assert!(!is_repeat(files.since_last_repair(2 * REPEAT_WINDOW)));
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn each_step_of_a_repair_is_durable_when_it_returns() {
         let disk = SimDisk::new();
-        let files = Files::new(&disk.dyn_disk(), Path::new("/member"), Path::new("/member/wal"));
+        let files = RepairFiles::new(&disk.dyn_disk(), Path::new("/member"), Path::new("/member/wal"));
         let found = Quarantine::new(Evidence::Database, "");
         let assert_durable = |step: &str, result: io::Result<()>| {
             result.unwrap();

@@ -9,9 +9,9 @@ mod files;
 use std::time::Duration;
 
 use api::MemberId;
-use member::cluster::Member;
+use member::Member;
 
-pub use files::Files;
+pub use files::RepairFiles;
 
 /// Damage this soon after a repair points to the hardware.
 pub const REPEAT_WINDOW: Duration = Duration::from_secs(24 * 3600);
@@ -84,38 +84,9 @@ impl Quarantine {
     }
 }
 
-/// A released item that [`crate::machine`] has replaced: what startup does about the damage that it has found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
-    ReplaceDatabase,
-    JoinAgain,
-    /// Start in quarantine, or fail if the data cannot be opened.
-    None,
-}
-
-/// What [`Remedy::choose`] decides from.
-#[derive(Clone, Copy, Debug)]
-pub struct Attempt {
-    pub is_open: bool,
-    pub has_log: bool,
-    pub may_repair: bool,
-    pub may_join: bool,
-}
-
-impl Remedy {
-    /// A member keeps its ID for as long as it has its WAL.
-    pub fn choose(evidence: Evidence, attempt: Attempt) -> Remedy {
-        match evidence == Evidence::Database && attempt.has_log {
-            true if attempt.may_repair => Remedy::ReplaceDatabase,
-            false if attempt.may_join && !attempt.is_open => Remedy::JoinAgain,
-            _ => Remedy::None,
-        }
-    }
-}
-
 /// Another voter, as a probe finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerState {
+pub(crate) enum PeerState {
     /// It does not respond, has no quorum, or is quarantined.
     Absent,
     /// It completes a linearizable read.
@@ -126,7 +97,7 @@ pub enum PeerState {
 
 /// What [`plan`] decides from.
 #[derive(Clone, Debug)]
-pub struct Situation<'a> {
+pub(crate) struct Situation<'a> {
     pub local: MemberId,
     pub evidence: Evidence,
     /// The feature gate `SelfRepair`, or `--auto-join` for a WAL.
@@ -139,7 +110,7 @@ pub struct Situation<'a> {
 
 /// Why a member does not repair itself now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     #[error("only the other members' hashes show a difference, and they can be the wrong ones")]
     NoLocalEvidence,
     #[error("the feature gate SelfRepair is off")]
@@ -160,7 +131,7 @@ pub enum Obstacle {
 
 impl Obstacle {
     /// Whether it may end without an operator.
-    pub fn is_temporary(self) -> bool {
+    pub(crate) fn is_temporary(self) -> bool {
         matches!(self, Obstacle::NotListed | Obstacle::NoQuorum)
     }
 }
@@ -169,7 +140,7 @@ impl Obstacle {
 ///
 /// # Errors
 /// The member must stay as it is.
-pub fn plan(situation: &Situation<'_>) -> Result<MemberId, Obstacle> {
+pub(crate) fn plan(situation: &Situation<'_>) -> Result<MemberId, Obstacle> {
     let is_listed = situation.members.iter().any(|(member, _)| member.id() == situation.local);
     let voters = situation.members.iter().filter(|(member, _)| !member.is_learner);
     let quorum = voters.clone().count() / 2 + 1;
@@ -193,7 +164,7 @@ pub fn plan(situation: &Situation<'_>) -> Result<MemberId, Obstacle> {
 }
 
 /// Whether damage that was found this long after a repair needs an operator.
-pub fn is_repeat(since_last_repair: Option<Duration>) -> bool {
+pub(crate) fn is_repeat(since_last_repair: Option<Duration>) -> bool {
     since_last_repair.is_some_and(|since| since < REPEAT_WINDOW)
 }
 
@@ -275,18 +246,5 @@ mod tests {
             Err(Obstacle::Repeated)
         );
         assert_eq!(plan_for("aDD", |it| it.since_last_repair = Some(REPEAT_WINDOW)), Ok(2));
-    }
-
-    #[test]
-    fn a_member_with_its_wal_is_repaired_and_one_without_joins_again() {
-        let attempt = |has_log, is_allowed| Attempt {
-            is_open: false,
-            has_log,
-            may_repair: is_allowed,
-            may_join: is_allowed,
-        };
-        assert_eq!(Remedy::choose(Evidence::Database, attempt(true, true)), Remedy::ReplaceDatabase);
-        assert_eq!(Remedy::choose(Evidence::Database, attempt(false, true)), Remedy::JoinAgain);
-        assert_eq!(Remedy::choose(Evidence::Wal, attempt(true, false)), Remedy::None);
     }
 }

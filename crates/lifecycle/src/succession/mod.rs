@@ -6,19 +6,19 @@
 //! therefore stop a working cluster, so a successor refuses its first start while its predecessor has a leader.
 //!
 //! The driver asks each of [`Observer::suspects`] for its [`Status`] and its [`Lineage`] once per
-//! [`crate::removal::RETRY_INTERVAL`], and passes them to [`Observer::is_succeeded_by`]. It keeps asking, because the
+//! [`crate::removal::PROBE_INTERVAL`], and passes them to [`Observer::is_succeeded_by`]. It keeps asking, because the
 //! process at an address can change while its response to a connection stays the same.
 
 #[cfg(test)]
 mod tests;
 
 use api::{ClusterId, MemberId};
-use member::cluster::Member;
+use member::Member;
 
 use crate::machine::Status;
 use crate::removal::{Address, Reception, RemovalDetector};
 
-pub use crate::bootstrap::lineage::{Abandoned, Files, Lineage, Predecessor, Rivals};
+pub use crate::bootstrap::lineage::{Lineage, LineageFiles, Predecessor, Rivals};
 
 /// A fellow voter's address, at which this member is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]

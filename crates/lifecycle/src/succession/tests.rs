@@ -1,5 +1,5 @@
 use api::Term;
-use member::cluster::State;
+use member::State;
 use world::Disk;
 use world::sim::SimDisk;
 
@@ -192,11 +192,11 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
     }
 }
 
-fn directory() -> (SimDisk, Config, Files) {
+fn directory() -> (SimDisk, Config, LineageFiles) {
     let (disk, config) = (SimDisk::new(), Config::single("m", "/data".into(), "", ""));
     disk.create_dir_durably(&config.snap_dir(), 0o700).unwrap();
     disk.install_file(&config.db_path(), b"data").unwrap();
-    let files = Files::new(&disk.dyn_disk(), &config.member_dir());
+    let files = LineageFiles::new(&disk.dyn_disk(), &config.member_dir());
     (disk, config, files)
 }
 

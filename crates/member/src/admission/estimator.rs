@@ -58,22 +58,22 @@ impl Default for Estimator {
 }
 
 impl Estimator {
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
     /// The mean latency of the last round.
-    pub fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         self.latency
     }
 
     /// Halves the window after a proposal was lost.
-    pub fn back_off(&mut self) {
+    pub(crate) fn back_off(&mut self) {
         self.size = (self.size / 2).max(MIN_WINDOW);
     }
 
     /// Counts an applied write, whichever member proposed it.
-    pub fn applied(&mut self, cost: u64, now: Duration) {
+    pub(crate) fn applied(&mut self, cost: u64, now: Duration) {
         self.round.total_bytes += cost;
         self.round.largest = self.round.largest.max(cost);
         if cost <= super::SMALL_BYTES {
@@ -83,7 +83,7 @@ impl Estimator {
     }
 
     /// Counts an applied write that this member admitted.
-    pub fn completed(&mut self, cost: u64, latency: Duration) {
+    pub(crate) fn completed(&mut self, cost: u64, latency: Duration) {
         self.base = self.base.map(|base| base.min(latency));
         self.uncongested.1 = self.uncongested.1.min(latency);
         self.round.own_bytes += cost;
@@ -92,7 +92,7 @@ impl Estimator {
     }
 
     /// Ends the round if it has lasted as long as its writes took. Call it after each batch of applied entries.
-    pub fn update(&mut self, now: Duration) {
+    pub(crate) fn update(&mut self, now: Duration) {
         let elapsed = now.saturating_sub(self.round.started);
         let latency = self.round.own_latency.checked_div(self.round.own_writes);
         let Some(latency) = latency.filter(|latency| elapsed >= *latency && !elapsed.is_zero()) else {

@@ -12,7 +12,7 @@ use mvcc::MvccError;
 
 use super::{Content, Origin, Submission};
 use crate::handles::{Handles, Uptime};
-use crate::prefix_quota::{PrefixQuotas, Ticket, Verdict, View};
+use crate::prefix_quota::{PrefixQuotas, QuotaVerdict, QuotaView, Ticket};
 use crate::propose::{Body, wrapped_len};
 use crate::request::Request;
 
@@ -50,30 +50,18 @@ pub fn check_space(member: &Handles, cost: u64) -> Space {
 }
 
 impl PrefixQuotas {
+    /// Checks a write against the quotas. With a ticket, a write that has to wait keeps its place before later ones.
+    ///
     /// # Errors
     /// The store cannot be read.
     pub fn check(
         &self,
         member: &Handles,
         request: &Request,
-        view: View,
-        now: impl FnOnce() -> Duration,
-    ) -> Result<Verdict, MvccError> {
-        self.check_in_turn(member, request, view, None, now)
-    }
-
-    /// As [`PrefixQuotas::check`]. With a ticket, a write that has to wait keeps its place before later ones.
-    ///
-    /// # Errors
-    /// The store cannot be read.
-    pub fn check_in_turn(
-        &self,
-        member: &Handles,
-        request: &Request,
-        view: View,
+        view: QuotaView,
         ticket: Option<&mut Ticket>,
         now: impl FnOnce() -> Duration,
-    ) -> Result<Verdict, MvccError> {
+    ) -> Result<QuotaVerdict, MvccError> {
         self.verdict(&member.store, &member.cluster, request, view, ticket, now)
     }
 }
@@ -170,7 +158,7 @@ impl PendingWrite {
             // The replicator retries a tracked write under the new leader, so only an untracked one can be lost.
             && progress.has_untracked_write_since(self.started)
             // A queued write has not gone to any leader.
-            && progress.queued_write_bytes() == 0
+            && progress.counters.queued_write_bytes.get() == 0
             && progress.applied_term() == progress.term()
     }
 

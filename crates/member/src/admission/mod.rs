@@ -10,8 +10,8 @@
 //! The replicator owns this state machine and supplies the time.
 
 mod estimator;
-pub mod gate;
-pub mod mixed;
+pub(crate) mod gate;
+pub(crate) mod mixed;
 mod queue;
 mod schedule;
 #[cfg(test)]
@@ -24,10 +24,10 @@ use api::Term;
 use api::pb::etcdserverpb::RequestHeader;
 use bytes::Bytes;
 
-pub use self::queue::FairQueue;
-pub use self::window::Window;
+pub(crate) use self::queue::FairQueue;
+pub(crate) use self::window::Window;
 use crate::entry::{EntryKind, Proposal, ProposalId};
-use crate::propose::{Body, wrap, wrapped_len};
+use crate::propose::{Body, wrap_request, wrapped_len};
 use crate::request::summarize;
 
 /// Memory that a write takes in addition to its payload.
@@ -74,7 +74,7 @@ impl Submission {
         }
     }
 
-    pub fn cost(&self) -> u64 {
+    pub(crate) fn cost(&self) -> u64 {
         cost(match &self.content {
             Content::Request(header, body, raw) => wrapped_len(header, *body, raw.len()),
             Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => {
@@ -83,7 +83,7 @@ impl Submission {
         })
     }
 
-    pub fn is_exempt(&self) -> bool {
+    pub(crate) fn is_exempt(&self) -> bool {
         let body = match &self.content {
             Content::Request(_, body, _) => Some(*body),
             Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => {
@@ -93,12 +93,12 @@ impl Submission {
         body.is_some_and(|body| is_exempt(body, self.cost()))
     }
 
-    pub fn into_proposal(self) -> Proposal {
+    pub(crate) fn into_proposal(self) -> Proposal {
         match self.content {
             Content::Request(header, body, raw) => Proposal {
                 id: ProposalId(header.id),
                 kind: EntryKind::Normal,
-                data: wrap(&header, body, &raw),
+                data: wrap_request(&header, body, &raw),
                 of_leader: false,
             },
             Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => proposal,
@@ -107,12 +107,12 @@ impl Submission {
 }
 
 /// What an entry of this length counts against the budgets.
-pub fn cost(len: usize) -> u64 {
+pub(crate) fn cost(len: usize) -> u64 {
     len as u64 + OVERHEAD_BYTES
 }
 
 /// Whether a request skips admission, because it keeps the cluster or a session alive or reduces the load.
-pub fn is_exempt(body: Body, cost: u64) -> bool {
+pub(crate) fn is_exempt(body: Body, cost: u64) -> bool {
     let is_load = matches!(body, Body::Put | Body::DeleteRange | Body::Txn | Body::LeaseGrant);
     !is_load && cost <= SMALL_BYTES
 }

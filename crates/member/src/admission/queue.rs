@@ -30,7 +30,7 @@ struct Identity {
 }
 
 #[derive(Debug, Default)]
-pub struct FairQueue {
+pub(crate) struct FairQueue {
     bytes: u64,
     sequence: u64,
     schedule: Schedule<u64>,
@@ -39,15 +39,15 @@ pub struct FairQueue {
 }
 
 impl FairQueue {
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub fn has_identity(&self, identity: u64) -> bool {
+    pub(crate) fn has_identity(&self, identity: u64) -> bool {
         self.identities.contains_key(&identity)
     }
 
-    pub fn push(&mut self, write: Submission) {
+    pub(crate) fn push(&mut self, write: Submission) {
         let cost = write.cost();
         self.sequence += 1;
         let at = Position {
@@ -66,11 +66,11 @@ impl FairQueue {
     }
 
     /// The cost of the write that [`FairQueue::pop`] returns.
-    pub fn next_cost(&self) -> Option<u64> {
+    pub(crate) fn next_cost(&self) -> Option<u64> {
         self.schedule.first().map(|(_, cost)| cost)
     }
 
-    pub fn pop(&mut self) -> Option<Submission> {
+    pub(crate) fn pop(&mut self) -> Option<Submission> {
         let (identity, cost) = self.schedule.first()?;
         let own = &self.identities[&identity];
         let (flow, _) = own.schedule.first()?;
@@ -78,12 +78,12 @@ impl FairQueue {
         self.remove(Position { identity, flow, sequence }, cost)
     }
 
-    pub fn cancel(&mut self, id: ProposalId) -> Option<Submission> {
+    pub(crate) fn cancel(&mut self, id: ProposalId) -> Option<Submission> {
         self.remove(*self.positions.get(&id)?, 0)
     }
 
     /// Removes the newest write of the heaviest connection of the heaviest identity.
-    pub fn evict(&mut self) -> Option<Submission> {
+    pub(crate) fn evict(&mut self) -> Option<Submission> {
         let (&identity, own) = self.identities.iter().max_by_key(|(_, identity)| identity.bytes)?;
         let (&flow, heaviest) = own.flows.iter().max_by_key(|(_, flow)| flow.bytes)?;
         let (&sequence, _) = heaviest.writes.last_key_value()?;

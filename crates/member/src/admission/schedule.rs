@@ -14,13 +14,13 @@ pub(super) struct Schedule<K> {
 
 impl<K: Copy + Ord> Schedule<K> {
     /// The flow to serve next, and the cost of its item.
-    pub fn first(&self) -> Option<(K, u64)> {
+    pub(crate) fn first(&self) -> Option<(K, u64)> {
         let &(finish, flow) = self.by_finish.first()?;
         Some((flow, finish - self.heads[&flow].0))
     }
 
     /// Charges a flow `served` bytes and sets the cost of its next item; `None` if it has none.
-    pub fn update(&mut self, flow: K, served: u64, next: Option<u64>) {
+    pub(crate) fn update(&mut self, flow: K, served: u64, next: Option<u64>) {
         let flows = self.heads.len() as u64;
         let mut next_start = self.now;
         if let Some((start, finish)) = self.heads.remove(&flow) {

@@ -18,7 +18,7 @@ struct InFlight {
 }
 
 #[derive(Debug, Default)]
-pub struct Window {
+pub(crate) struct Window {
     estimator: Estimator,
     in_flight: BTreeMap<ProposalId, InFlight>,
     bytes: u64,
@@ -28,25 +28,25 @@ pub struct Window {
 }
 
 impl Window {
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.estimator.size()
     }
 
-    pub fn writes(&self) -> u64 {
+    pub(crate) fn writes(&self) -> u64 {
         self.in_flight.len() as u64
     }
 
     /// The recent latency from admission to apply.
-    pub fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         self.estimator.latency()
     }
 
     /// Whether a write fits the window, capped at `max` bytes.
-    pub fn fits(&self, cost: u64, max: u64) -> bool {
+    pub(crate) fn fits(&self, cost: u64, max: u64) -> bool {
         self.bytes < self.size().min(max) || cost <= SMALL_BYTES && self.small_bytes < SMALL_RESERVE.min(max)
     }
 
-    pub fn admit(&mut self, id: ProposalId, cost: u64, now: Duration) {
+    pub(crate) fn admit(&mut self, id: ProposalId, cost: u64, now: Duration) {
         // The network may deliver a forwarded proposal twice.
         self.release(id);
         let write = InFlight {
@@ -60,7 +60,7 @@ impl Window {
     }
 
     /// The write has reached this member's Raft log.
-    pub fn logged(&mut self, id: ProposalId) {
+    pub(crate) fn logged(&mut self, id: ProposalId) {
         if let Some(write) = self.in_flight.get_mut(&id) {
             write.is_logged = true;
             self.largest_logged = self.largest_logged.max(write.cost);
@@ -68,7 +68,7 @@ impl Window {
     }
 
     /// When the oldest write that has not reached this member's Raft log was admitted.
-    pub fn oldest_unlogged(&self) -> Option<Duration> {
+    pub(crate) fn oldest_unlogged(&self) -> Option<Duration> {
         self.in_flight
             .values()
             .filter(|write| !write.is_logged)
@@ -77,13 +77,13 @@ impl Window {
     }
 
     /// The write was rejected or overwritten.
-    pub fn release(&mut self, id: ProposalId) {
+    pub(crate) fn release(&mut self, id: ProposalId) {
         self.take(id);
     }
 
     /// Releases writes admitted up to this time that have not come back from the leader. Raft does not report a lost
     /// proposal, and one that did arrive counts against the leader's budget.
-    pub fn release_lost(&mut self, admitted_by: Duration) {
+    pub(crate) fn release_lost(&mut self, admitted_by: Duration) {
         let is_lost = |write: &InFlight| !write.is_logged && write.admitted <= admitted_by;
         let lost = self.in_flight.iter().filter(|(_, write)| is_lost(write));
         let lost: Vec<ProposalId> = lost.map(|(id, _)| *id).collect();
@@ -94,7 +94,7 @@ impl Window {
     }
 
     /// These writes were applied, whichever members proposed them: their IDs and costs.
-    pub fn applied(&mut self, writes: impl Iterator<Item = (ProposalId, u64)>, now: Duration) {
+    pub(crate) fn applied(&mut self, writes: impl Iterator<Item = (ProposalId, u64)>, now: Duration) {
         for (id, cost) in writes {
             self.estimator.applied(cost, now);
             if let Some(write) = self.take(id) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::RaftIndex;
 use mvcc::LeaseSink;
-use world::recovery::{RecoveryPath, mark};
+use world::{RecoveryPath, mark};
 
 use super::{Applier, ApplyError, ApplyOutcome};
 use crate::snapshot::{Incoming, ReceiveError};

@@ -130,7 +130,7 @@ impl Applier {
             // The lower version must find no entry of the higher one after the WAL's newest snapshot.
             let since = *self.downgrade_seen_at.get_or_insert(self.parts.consistent_index);
             let needed = since.max(self.last_v3_6_entry);
-            if needed.0 > self.parts.progress.recorded_snapshot() {
+            if needed.0 > self.parts.progress.snapshots.recorded() {
                 self.snapshot_forced |= needed > self.snapshot_at;
                 self.next_version_check = std::time::Duration::ZERO;
                 return Ok(());

@@ -13,7 +13,7 @@ mod install;
 mod membership;
 mod nospace_alarm;
 mod outcome;
-pub mod short;
+pub(crate) mod short;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,15 +31,14 @@ use crate::entry::{Committed, EntryKind};
 use crate::lessor::LeaseWriter;
 use crate::limits::VERSION_INTERVAL;
 use crate::prefix_quota::PrefixQuotas;
+use crate::progress::Progress;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
 use crate::request::{self, AuthRequest, Request};
 use crate::snapshot::DiskSnapshot;
-use crate::stats::Progress;
 
 use nospace_alarm::NoSpaceAlarm;
 pub use outcome::{Applied, ApplyError, ApplyEvent, ApplyOutcome, Observer, RequestResult, Response};
-pub use short::is_short;
 
 /// The maximum number of entries in one batch. Readers see none of them before the last one is applied.
 const MAX_BATCH_ENTRIES: usize = 64;
@@ -229,7 +228,7 @@ impl Applier {
         entry: &Committed,
         outcome: &mut ApplyOutcome,
     ) -> Result<bool, ApplyError> {
-        let decoded = request::decode(entry.data.clone()).map_err(|error| ApplyError::Entry {
+        let decoded = request::decode_request(entry.data.clone()).map_err(|error| ApplyError::Entry {
             index: entry.index.0,
             problem: error.to_string(),
         })?;
@@ -348,9 +347,9 @@ impl Applier {
         let due = index.0 - self.snapshot_at.0 > self.parts.snapshot_count
             || self.bytes_since_snapshot > self.parts.snapshot_bytes
             || self.snapshot_forced
-            || (self.snapshot_at.0 + 1..=index.0).contains(&self.parts.progress.wanted_snapshot());
+            || (self.snapshot_at.0 + 1..=index.0).contains(&self.parts.progress.snapshots.wanted());
         // A donor that hangs must not let the WAL fill the disk. The repair begins again if a snapshot overtakes its copy.
-        let is_held = self.parts.progress.holds_snapshots()
+        let is_held = self.parts.progress.snapshots.is_held()
             && self.bytes_since_snapshot < self.parts.snapshot_bytes.saturating_mul(4).max(self.parts.backend.size());
         if !due || is_held || index <= self.snapshot_at || index > self.parts.consistent_index {
             return;
@@ -378,13 +377,8 @@ impl Applier {
 
     /// Handles a request that was rejected before the Raft log because it exceeds the backend quota. Its client gets
     /// the error once the NOSPACE alarm is raised.
-    pub fn refuse_for_space(&mut self, waiter: u64, now: Duration, outcome: &mut ApplyOutcome) {
+    pub(crate) fn refuse_for_space(&mut self, waiter: u64, now: Duration, outcome: &mut ApplyOutcome) {
         self.nospace_alarm.reject(waiter, &self.parts, now, outcome);
-    }
-
-    /// Makes a disk snapshot due at the newest applied entry. For tests and tools.
-    pub fn force_snapshot(&mut self) {
-        self.snapshot_forced = true;
     }
 
     /// The index and term of the last applied entry.

@@ -20,7 +20,7 @@ use prost::Message;
 use super::{ApplyEvent, ApplyOutcome, Execution, Parts, RequestResult, Response};
 use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::limits::NOSPACE_CLEAR_DELAY;
-use crate::propose::{Body, wrap};
+use crate::propose::{Body, wrap_request};
 use crate::quota;
 
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ struct PendingAlarm {
 
 impl NoSpaceAlarm {
     /// Passes a request's result through, or returns `None` and holds it back if the request exceeded the quota.
-    pub fn filter_result(
+    pub(crate) fn filter_result(
         &mut self,
         execution: Execution,
         parts: &Parts,
@@ -55,7 +55,7 @@ impl NoSpaceAlarm {
     }
 
     /// Responds with `NoSpace` once the alarm is raised.
-    pub fn reject(&mut self, waiter: u64, parts: &Parts, now: Duration, outcome: &mut ApplyOutcome) {
+    pub(crate) fn reject(&mut self, waiter: u64, parts: &Parts, now: Duration, outcome: &mut ApplyOutcome) {
         let response = parts.ids.is_own(waiter).then(|| RequestResult {
             id: waiter,
             result: Err(Error::NoSpace.into()),
@@ -72,14 +72,14 @@ impl NoSpaceAlarm {
     }
 
     /// The responses that were held back for the alarm request with this ID.
-    pub fn release(&mut self, id: u64) -> Option<Vec<RequestResult>> {
+    pub(crate) fn release(&mut self, id: u64) -> Option<Vec<RequestResult>> {
         let pending = self.pending.take_if(|pending| pending.id == id)?;
         Some(pending.held)
     }
 
     /// Proposes the alarm again if it was not applied in time: an overloaded member rejected it, or it was lost in a
     /// leader change.
-    pub fn retry(&mut self, parts: &Parts, now: Duration, outcome: &mut ApplyOutcome) {
+    pub(crate) fn retry(&mut self, parts: &Parts, now: Duration, outcome: &mut ApplyOutcome) {
         let Some(pending) = &mut self.pending else { return };
         if is_raised(parts) {
             outcome.answers.append(&mut pending.held);
@@ -92,7 +92,7 @@ impl NoSpaceAlarm {
     }
 
     /// Proposes to clear an alarm that has had no cause for [`NOSPACE_CLEAR_DELAY`].
-    pub fn clear_if_due(&mut self, parts: &Parts, now: Duration, outcome: &mut ApplyOutcome) {
+    pub(crate) fn clear_if_due(&mut self, parts: &Parts, now: Duration, outcome: &mut ApplyOutcome) {
         let Some(member) = clearable_member(parts) else {
             self.clearable = None;
             return;
@@ -151,7 +151,7 @@ fn propose(parts: &Parts, member: MemberId, action: AlarmAction, outcome: &mut A
     outcome.proposals.push(Proposal {
         id: ProposalId(id),
         kind: EntryKind::Normal,
-        data: wrap(&header, Body::Alarm, &request.encode_to_vec()),
+        data: wrap_request(&header, Body::Alarm, &request.encode_to_vec()),
         of_leader: false,
     });
     id

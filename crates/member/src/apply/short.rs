@@ -9,12 +9,8 @@ use crate::request::{self, Request};
 /// Larger entries cost more to copy than a thread costs to wake.
 const MAX_SHORT_BYTES: usize = 64 << 10;
 
-/// Whether an entry touches only a few keys: a put, or a transaction without ranges.
-pub fn is_short(entry: &Committed) -> bool {
-    short_request(entry).is_some()
-}
-
-/// Whether an entry is short, and applying it reads nothing from the disk.
+/// Whether an entry touches only a few keys, and applying it reads nothing from the disk. Such an entry is a put, or a
+/// transaction without ranges.
 pub fn is_short_and_warm(entry: &Committed, store: &mvcc::Store) -> bool {
     match short_request(entry) {
         Some(Request::Put(put)) => store.is_put_warm(&put),
@@ -27,7 +23,7 @@ fn short_request(entry: &Committed) -> Option<Request> {
     if entry.kind != EntryKind::Normal || entry.data.len() > MAX_SHORT_BYTES {
         return None;
     }
-    Some(request::decode(entry.data.clone()).ok()?.request).filter(Request::is_short)
+    Some(request::decode_request(entry.data.clone()).ok()?.request).filter(Request::is_short)
 }
 
 #[cfg(test)]
@@ -40,14 +36,14 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::propose::{Body, wrap};
+    use crate::propose::{Body, wrap_request};
 
     fn entry(body: Body, request: &impl Message) -> Committed {
         Committed {
             index: RaftIndex(1),
             term: Term(1),
             kind: EntryKind::Normal,
-            data: wrap(&RequestHeader::default(), body, &request.encode_to_vec()),
+            data: wrap_request(&RequestHeader::default(), body, &request.encode_to_vec()),
         }
     }
 
@@ -56,6 +52,10 @@ mod tests {
             failure: vec![RequestOp { request: Some(op) }],
             ..TxnRequest::default()
         }
+    }
+
+    fn is_short(entry: &Committed) -> bool {
+        short_request(entry).is_some()
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! log are checked by the serving member. Only the applier changes the state, through entries and received snapshots.
 //! The caller supplies the time and the random part of each token.
 
-pub mod password;
+pub(crate) mod password;
 mod permit;
 mod ranges;
 mod state;
@@ -33,7 +33,7 @@ pub use crate::request::caller::AuthInfo;
 pub use state::{ROOT, check_name};
 
 /// The only auth error message that is missing from etcd's gRPC error table.
-pub const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
+pub(crate) const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
 
 /// The response to an auth request, without its header.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,7 +89,7 @@ impl Auth {
 
     /// Replaces the state with the one loaded from a database. A snapshot skips the entries that would have invalidated
     /// simple tokens, so a token is kept only if authentication is still enabled and its user has the same password.
-    pub fn replace(&self, stored: schema::StoredAuth) {
+    pub(crate) fn replace(&self, stored: schema::StoredAuth) {
         let mut state = self.inner.state.write();
         let loaded = State::of(stored, &state);
         self.inner.tokens.retain_users(|name| match (state.user(name), loaded.user(name)) {
@@ -130,7 +130,7 @@ impl Auth {
     }
 
     /// The identity for the member's own requests: root if authentication is enabled.
-    pub fn internal_auth_info(&self) -> AuthInfo {
+    pub(crate) fn internal_auth_info(&self) -> AuthInfo {
         if self.is_enabled() {
             self.auth_info(ROOT.to_owned())
         } else {
@@ -248,7 +248,7 @@ impl Auth {
     }
 
     /// Applies an auth request.
-    pub fn apply(
+    pub(crate) fn apply(
         &self,
         request: AuthRequest,
         index: RaftIndex,

@@ -10,7 +10,7 @@ use crate::lessor::Lessor;
 use crate::request::{AuthRequest, Request};
 
 /// Evaluates the rules for one caller against one auth state.
-pub struct Permit<'s> {
+pub(crate) struct Permit<'s> {
     pub(super) state: &'s State,
     pub(super) caller: &'s AuthInfo,
 }
@@ -27,20 +27,20 @@ impl Permit<'_> {
         self.state.users.get(self.caller.username.as_bytes()).ok_or(Error::PermissionDenied)
     }
 
-    pub fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
+    pub(crate) fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         let account = self.account()?;
         let is_permitted = account.is_root || account.reads.covers(key, range_end);
         is_permitted.then_some(()).ok_or(Error::PermissionDenied)
     }
 
-    pub fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
+    pub(crate) fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         let account = self.account()?;
         let is_permitted = account.is_root || account.writes.covers(key, range_end);
         is_permitted.then_some(()).ok_or(Error::PermissionDenied)
     }
 
     /// Requires the root role, whichever auth revision the caller was authenticated at.
-    pub fn require_root(&self) -> Result<(), Error> {
+    pub(crate) fn require_root(&self) -> Result<(), Error> {
         if self.caller.username.is_empty() {
             return Err(Error::UserEmpty);
         }
@@ -49,7 +49,7 @@ impl Permit<'_> {
     }
 
     /// Applies `rule` to each key of a lease, unless the caller is root.
-    pub fn lease(
+    pub(crate) fn lease(
         &self,
         leases: &Lessor,
         id: LeaseId,
@@ -81,7 +81,7 @@ impl Permit<'_> {
     }
 
     /// Checks all comparisons and both branches, whichever one runs.
-    pub fn txn(&self, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
+    pub(crate) fn txn(&self, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
         txn.compare
             .iter()
             .try_for_each(|compare| self.read(&compare.key, &compare.range_end))?;
@@ -99,7 +99,7 @@ impl Permit<'_> {
     }
 
     /// The check at apply. A new kind of request needs an arm here, and a new auth request needs root.
-    pub fn request(&self, request: &Request, leases: &Lessor) -> Result<(), Error> {
+    pub(crate) fn request(&self, request: &Request, leases: &Lessor) -> Result<(), Error> {
         use Request as R;
         match request {
             R::Range(range) => self.read(&range.key, &range.range_end),

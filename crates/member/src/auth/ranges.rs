@@ -29,7 +29,7 @@ pub(super) struct Ranges {
 
 impl Ranges {
     /// The union of permissions, each given as its key and range end.
-    pub fn union<'p>(permissions: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Ranges {
+    pub(crate) fn union<'p>(permissions: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Ranges {
         // Databases of old etcd versions can hold permissions with an empty key, which have never granted anything.
         let mut all: Vec<(Bytes, End)> = permissions
             .filter(|(key, _)| !key.is_empty())
@@ -48,7 +48,7 @@ impl Ranges {
     }
 
     /// Whether the set contains every key of the requested range.
-    pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let after = self.ranges.partition_point(|(begin, _)| begin.as_ref() <= key);
         let Some((_, end)) = after.checked_sub(1).map(|at| &self.ranges[at]) else {
             return false;

@@ -66,7 +66,7 @@ fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
 
 impl State {
     /// `previous` is the state that a leader's snapshot replaces.
-    pub fn of(stored: schema::StoredAuth, previous: &State) -> State {
+    pub(crate) fn of(stored: schema::StoredAuth, previous: &State) -> State {
         // Hashes are salted, so setting the same password again changes them too.
         let since = |user: &User| {
             let is_same = |before: &Account| !user.password.is_empty() && before.stored.password == user.password;
@@ -140,18 +140,18 @@ impl State {
         schema::put_auth_revision(batch, self.revision);
     }
 
-    pub fn user(&self, name: &str) -> Result<&User, Error> {
+    pub(crate) fn user(&self, name: &str) -> Result<&User, Error> {
         self.users
             .get(name.as_bytes())
             .map(|account| &account.stored)
             .ok_or(Error::UserNotFound)
     }
 
-    pub fn role(&self, name: &str) -> Result<&Role, Error> {
+    pub(crate) fn role(&self, name: &str) -> Result<&Role, Error> {
         self.roles.get(name.as_bytes()).ok_or(Error::RoleNotFound)
     }
 
-    pub fn enable(&mut self, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn enable(&mut self, batch: &mut Batch) -> Result<(), Status> {
         if self.enabled {
             return Ok(());
         }
@@ -164,14 +164,19 @@ impl State {
         Ok(())
     }
 
-    pub fn disable(&mut self, batch: &mut Batch) {
+    pub(crate) fn disable(&mut self, batch: &mut Batch) {
         if std::mem::replace(&mut self.enabled, false) {
             schema::put_auth_enabled(batch, false);
             self.bump_revision(batch);
         }
     }
 
-    pub fn add_user(&mut self, request: pb::AuthUserAddRequest, index: u64, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn add_user(
+        &mut self,
+        request: pb::AuthUserAddRequest,
+        index: u64,
+        batch: &mut Batch,
+    ) -> Result<(), Status> {
         if request.name.is_empty() {
             return Err(Error::UserEmpty.into());
         }
@@ -190,7 +195,7 @@ impl State {
         Ok(())
     }
 
-    pub fn delete_user(&mut self, name: &str, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn delete_user(&mut self, name: &str, batch: &mut Batch) -> Result<(), Status> {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
@@ -201,7 +206,7 @@ impl State {
         Ok(())
     }
 
-    pub fn change_password(
+    pub(crate) fn change_password(
         &mut self,
         request: &pb::AuthUserChangePasswordRequest,
         index: u64,
@@ -214,7 +219,7 @@ impl State {
         Ok(())
     }
 
-    pub fn grant_role(&mut self, name: &str, role: &str, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn grant_role(&mut self, name: &str, role: &str, batch: &mut Batch) -> Result<(), Status> {
         let mut user = self.user(name)?.clone();
         // The root role can be granted even if it was never added.
         if role != ROOT {
@@ -229,7 +234,7 @@ impl State {
         Ok(())
     }
 
-    pub fn revoke_role(&mut self, name: &str, role: &str, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn revoke_role(&mut self, name: &str, role: &str, batch: &mut Batch) -> Result<(), Status> {
         if self.enabled && name == ROOT && role == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
@@ -244,7 +249,7 @@ impl State {
         Ok(())
     }
 
-    pub fn add_role(&mut self, name: String, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn add_role(&mut self, name: String, batch: &mut Batch) -> Result<(), Status> {
         if name.is_empty() {
             return Err(Error::RoleEmpty.into());
         }
@@ -261,7 +266,7 @@ impl State {
         Ok(())
     }
 
-    pub fn delete_role(&mut self, name: &str, batch: &mut Batch) -> Result<(), Status> {
+    pub(crate) fn delete_role(&mut self, name: &str, batch: &mut Batch) -> Result<(), Status> {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
@@ -275,7 +280,7 @@ impl State {
         Ok(())
     }
 
-    pub fn grant_permission(
+    pub(crate) fn grant_permission(
         &mut self,
         role: &str,
         permission: Option<Permission>,
@@ -296,7 +301,7 @@ impl State {
             }
             _ => {
                 permissions.push(granted);
-                mvcc::gosort::sort(permissions, |one, other| one.key < other.key);
+                mvcc::go_sort(permissions, |one, other| one.key < other.key);
             }
         }
         self.put_role(role, batch);
@@ -304,7 +309,7 @@ impl State {
         Ok(())
     }
 
-    pub fn revoke_permission(
+    pub(crate) fn revoke_permission(
         &mut self,
         request: &pb::AuthRoleRevokePermissionRequest,
         batch: &mut Batch,

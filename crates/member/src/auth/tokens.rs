@@ -30,7 +30,7 @@ pub(super) struct SimpleTokens {
 }
 
 impl SimpleTokens {
-    pub fn new(ttl: Duration) -> SimpleTokens {
+    pub(crate) fn new(ttl: Duration) -> SimpleTokens {
         SimpleTokens {
             ttl,
             tokens: RwLock::default(),
@@ -42,7 +42,7 @@ impl SimpleTokens {
         nanos(now.saturating_add(self.ttl))
     }
 
-    pub fn assign(&self, token: String, user: String, now: Duration) {
+    pub(crate) fn assign(&self, token: String, user: String, now: Duration) {
         let mut tokens = self.tokens.write();
         let mut sweep_at = self.sweep_at.lock();
         if now >= *sweep_at {
@@ -55,7 +55,7 @@ impl SimpleTokens {
     }
 
     /// The user of an unexpired token. Renews the token.
-    pub fn user_of(&self, token: &str, now: Duration) -> Option<String> {
+    pub(crate) fn user_of(&self, token: &str, now: Duration) -> Option<String> {
         let tokens = self.tokens.read();
         let found = tokens.get(token)?;
         if found.expires_at.load(Ordering::Relaxed) <= nanos(now) {
@@ -65,15 +65,15 @@ impl SimpleTokens {
         Some(found.user.clone())
     }
 
-    pub fn forget_user(&self, user: &str) {
+    pub(crate) fn forget_user(&self, user: &str) {
         self.retain_users(|other| other != user);
     }
 
-    pub fn retain_users(&self, keep: impl Fn(&str) -> bool) {
+    pub(crate) fn retain_users(&self, keep: impl Fn(&str) -> bool) {
         self.tokens.write().retain(|_, info| keep(&info.user));
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.tokens.write().clear();
     }
 }

@@ -103,13 +103,9 @@ impl MemberChange {
     }
 
     /// Encodes the change as a proposal's data. `id` is the request ID.
-    pub fn to_entry(&self, id: u64) -> Bytes {
-        self.to_entry_with_limit(id, None)
-    }
-
-    /// As [`MemberChange::to_entry`], but an addition carries the learner limit. Its outcome then depends on no
-    /// member's flag, even during WAL replay. etcd ignores the field.
-    pub fn to_entry_with_limit(&self, id: u64, max_learners: Option<usize>) -> Bytes {
+    /// With `max_learners`, an addition carries the learner limit. Its outcome then depends on no member's flag, even
+    /// during WAL replay. etcd ignores the field.
+    pub fn to_entry(&self, id: u64, max_learners: Option<usize>) -> Bytes {
         use prost::Message;
         let context = match self {
             MemberChange::Add(member) if let Some(limit) = max_learners => {
@@ -212,7 +208,7 @@ impl MemberChange {
     }
 
     /// The change as Raft applies it to its configuration.
-    pub fn to_raft(&self) -> raftpb::ConfChangeV2 {
+    pub(crate) fn to_raft(&self) -> raftpb::ConfChangeV2 {
         raftpb::ConfChangeV2 {
             transition: None,
             changes: vec![raftpb::ConfChangeSingle {
@@ -242,7 +238,7 @@ mod tests {
             ..Member::default()
         });
         for (carried, effective) in [(None, 1), (Some(3), 3)] {
-            let entry = prost::Message::decode(add.to_entry_with_limit(1, carried)).unwrap();
+            let entry = prost::Message::decode(add.to_entry(1, carried)).unwrap();
             assert_eq!(MemberChange::learner_limit(&entry, 1), effective);
             assert_eq!(MemberChange::read(&entry).as_ref(), Ok(&add));
         }
@@ -262,7 +258,7 @@ mod tests {
     fn changes_are_validated_against_the_membership() {
         let mut state = State::default();
         let apply = |change: MemberChange, state: &mut State| -> Result<(), ChangeError> {
-            let entry = raftpb::ConfChange::decode(change.to_entry(9)).unwrap();
+            let entry = raftpb::ConfChange::decode(change.to_entry(9, None)).unwrap();
             assert_eq!(MemberChange::read(&entry).unwrap(), change, "survives encoding");
             change.check(state, 1)?;
             change.apply(state);

@@ -3,10 +3,10 @@
 //! Only the applier changes it. Any thread may read it.
 
 mod conf;
-pub mod guards;
-pub mod id;
+pub(crate) mod guards;
+pub(crate) mod id;
 mod member;
-pub mod store;
+pub(crate) mod store;
 mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +19,8 @@ use parking_lot::RwLock;
 
 pub use conf::{ChangeError, MemberChange};
 pub use member::Member;
-pub use store::{LoadError, load};
-pub use version::{NotAVersion, Version};
+pub use store::{LoadError, load_cluster};
+pub use version::Version;
 
 /// The state of a requested downgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -175,11 +175,11 @@ impl Cluster {
         with(&mut self.inner.state.write())
     }
 
-    pub fn attributes_set_by(&self) -> u64 {
+    pub(crate) fn attributes_set_by(&self) -> u64 {
         self.inner.attributes_set_by.load(Ordering::Acquire)
     }
 
-    pub fn note_attributes_set_by(&self, request: u64) {
+    pub(crate) fn note_attributes_set_by(&self, request: u64) {
         self.inner.attributes_set_by.store(request, Ordering::Release);
     }
 }

@@ -24,7 +24,7 @@ pub enum LoadError {
 ///
 /// # Errors
 /// The database cannot be read, or holds a value that is not in etcd's format.
-pub fn load(view: &ReadView) -> Result<State, LoadError> {
+pub fn load_cluster(view: &ReadView) -> Result<State, LoadError> {
     let mut state = State::default();
     view.try_scan(Bucket::Members, b"", b"", |key, value| {
         let member = Member::from(StoredMember::decode(key, value)?);
@@ -57,7 +57,7 @@ pub fn load(view: &ReadView) -> Result<State, LoadError> {
 }
 
 /// The storage version of a database; `None` if it cannot be detected yet.
-pub fn storage_version(view: &ReadView) -> Result<Option<Version>, BackendError> {
+pub(crate) fn storage_version(view: &ReadView) -> Result<Option<Version>, BackendError> {
     Ok(schema::detect(view)?.map(|found| Version::new(found.major, found.minor, 0)))
 }
 
@@ -73,16 +73,16 @@ pub fn put_member(batch: &mut Batch, member: &Member) {
     batch.put(Bucket::Members, schema::member_key(member.id()), member.to_json());
 }
 
-pub fn remove_member(batch: &mut Batch, id: MemberId) {
+pub(crate) fn remove_member(batch: &mut Batch, id: MemberId) {
     batch.delete(Bucket::Members, schema::member_key(id));
     batch.put(Bucket::MembersRemoved, schema::member_key(id), Bytes::from_static(schema::REMOVED));
 }
 
-pub fn put_version(batch: &mut Batch, version: Version) {
+pub(crate) fn put_version(batch: &mut Batch, version: Version) {
     batch.put(Bucket::Cluster, schema::CLUSTER_VERSION, version.to_string());
 }
 
-pub fn put_downgrade(batch: &mut Batch, downgrade: &Downgrade) {
+pub(crate) fn put_downgrade(batch: &mut Batch, downgrade: &Downgrade) {
     let stored = schema::Downgrade {
         target_version: downgrade.target_version.clone(),
         enabled: downgrade.enabled,
@@ -90,6 +90,6 @@ pub fn put_downgrade(batch: &mut Batch, downgrade: &Downgrade) {
     batch.put(Bucket::Cluster, schema::DOWNGRADE, stored.encode());
 }
 
-pub fn put_conf_state(batch: &mut Batch, state: &State) {
+pub(crate) fn put_conf_state(batch: &mut Batch, state: &State) {
     batch.set_conf_state(schema::conf_state_json(&state.conf_state()));
 }

@@ -31,7 +31,7 @@ impl Version {
     }
 
     /// Whether major and minor are equal.
-    pub fn same_minor(self, other: Version) -> bool {
+    pub(crate) fn same_minor(self, other: Version) -> bool {
         self.without_patch() == other.without_patch()
     }
 }

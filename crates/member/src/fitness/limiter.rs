@@ -32,7 +32,7 @@ pub(super) struct Limiter {
 }
 
 impl Limiter {
-    pub fn new(interval: Duration, election: Duration) -> Limiter {
+    pub(crate) fn new(interval: Duration, election: Duration) -> Limiter {
         Limiter {
             interval,
             election,
@@ -43,17 +43,17 @@ impl Limiter {
         }
     }
 
-    pub fn record(&self) -> Transfers {
+    pub(crate) fn record(&self) -> Transfers {
         self.record
     }
 
-    pub fn adopt(&mut self, record: &Transfers) {
+    pub(crate) fn adopt(&mut self, record: &Transfers) {
         if record.serial > self.record.serial {
             self.record = *record;
         }
     }
 
-    pub fn tick(&mut self, tick: Duration, is_leader: bool) {
+    pub(crate) fn tick(&mut self, tick: Duration, is_leader: bool) {
         self.record.age_us = self.record.age_us.saturating_add(micros(tick));
         self.record.pin_left_us = self.record.pin_left_us.saturating_sub(micros(tick));
         self.until_retry = self.until_retry.saturating_sub(tick);
@@ -70,18 +70,18 @@ impl Limiter {
     }
 
     /// Lets `target` lead for this long, whatever the priorities are.
-    pub fn pin(&mut self, target: MemberId, time: Duration) {
+    pub(crate) fn pin(&mut self, target: MemberId, time: Duration) {
         self.record.serial = self.record.serial.saturating_add(1);
         self.record.pinned = target.0;
         self.record.pin_left_us = micros(time);
     }
 
-    pub fn is_pinned(&self, id: u64) -> bool {
+    pub(crate) fn is_pinned(&self, id: u64) -> bool {
         self.record.pinned == id && self.record.pin_left_us > 0
     }
 
     /// Whether a transfer may begin now. If so, it is counted.
-    pub fn admits(&mut self, cause: TransferCause) -> bool {
+    pub(crate) fn admits(&mut self, cause: TransferCause) -> bool {
         match cause {
             TransferCause::Arbiter | TransferCause::StalledDisk | TransferCause::Damaged => self.admits_attempt(cause),
             TransferCause::Reach | TransferCause::Slow | TransferCause::Priority => self.admits_after(self.backoff()),

@@ -7,12 +7,12 @@
 //!
 //! Its clock counts ticks, so a member that was paused blames neither itself nor its peers for that time.
 
-pub mod limiter;
+pub(crate) mod limiter;
 mod pace;
 mod peers;
 mod placement;
 mod progress;
-pub mod redirect;
+pub(crate) mod redirect;
 mod report;
 mod successor;
 mod verdict;
@@ -23,7 +23,7 @@ use api::MemberId;
 
 pub use placement::{Transfer, TransferCause};
 pub use report::Report;
-pub use successor::Reason;
+pub(crate) use successor::Reason;
 pub use verdict::{Cause, Outlook, Verdict};
 
 use crate::replication::PeerStatus;
@@ -34,7 +34,7 @@ use placement::Placement;
 use progress::Probes;
 
 /// The priority of a member that sets none, or whose status is unknown.
-pub const DEFAULT_PRIORITY: u32 = 50;
+pub(crate) const DEFAULT_PRIORITY: u32 = 50;
 
 /// Reports and probes per election timeout.
 const ROUNDS_PER_ELECTION: u32 = 3;
@@ -58,7 +58,7 @@ pub fn successor_wait(election_timeout: Duration) -> Duration {
 
 /// The settings of a member's [`Fitness`].
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct FitnessSettings {
     /// The feature gate `StepAside`. Without it, only priorities move the leader.
     pub steps_aside: bool,
     /// `--leader-priority`.
@@ -93,7 +93,7 @@ impl Delays {
 
 /// The replicator's state at a tick.
 #[derive(Clone, Debug, Default)]
-pub struct Observation {
+pub(crate) struct Observation {
     /// 0 if none is known.
     pub leader: u64,
     pub term: u64,
@@ -126,7 +126,7 @@ impl Observation {
 
 /// What the replicator must do after a tick.
 #[derive(Debug, Default)]
-pub struct Actions {
+pub(crate) struct Actions {
     /// Request a read index, and report it with [`Fitness::probe_confirmed`].
     pub probe: bool,
     /// Sync the WAL, to measure an idle disk.
@@ -158,9 +158,9 @@ struct Stall {
 }
 
 #[derive(Debug)]
-pub struct Fitness {
+pub(crate) struct Fitness {
     id: u64,
-    settings: Settings,
+    settings: FitnessSettings,
     tick: Duration,
     election: Duration,
     /// The ticks so far, as a time.
@@ -191,7 +191,13 @@ pub struct Fitness {
 
 impl Fitness {
     /// `sequence` must exceed that of the reports of earlier incarnations.
-    pub fn new(id: MemberId, settings: Settings, tick: Duration, election_ticks: u32, sequence: u64) -> Fitness {
+    pub(crate) fn new(
+        id: MemberId,
+        settings: FitnessSettings,
+        tick: Duration,
+        election_ticks: u32,
+        sequence: u64,
+    ) -> Fitness {
         let election = tick * election_ticks;
         Fitness {
             id: id.0,
@@ -222,79 +228,79 @@ impl Fitness {
         }
     }
 
-    pub fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         self.verdict
     }
 
-    pub fn probe_sent(&mut self, id: u64, now: Duration) {
+    pub(crate) fn probe_sent(&mut self, id: u64, now: Duration) {
         self.probes.sent(id, self.clock, now);
     }
 
     /// Takes the response to a read index request, which need not be a probe's.
-    pub fn probe_confirmed(&mut self, context: &[u8], index: u64, now: Duration) {
+    pub(crate) fn probe_confirmed(&mut self, context: &[u8], index: u64, now: Duration) {
         self.probes.confirmed(context, index, self.clock, now);
     }
 
     /// Returns the last time at which the cluster had committed nothing beyond this applied index, if that is new.
-    pub fn applied(&mut self, index: u64) -> Option<Duration> {
+    pub(crate) fn applied(&mut self, index: u64) -> Option<Duration> {
         self.probes.applied(index, self.clock)
     }
 
-    pub fn synced(&mut self, took: Duration) {
+    pub(crate) fn synced(&mut self, took: Duration) {
         self.pace.synced(took);
     }
 
-    pub fn database_stalled(&mut self) {
+    pub(crate) fn database_stalled(&mut self) {
         self.database_stalled_at = Some(self.clock);
     }
 
-    pub fn receive(&mut self, from: MemberId, report: Report) {
+    pub(crate) fn receive(&mut self, from: MemberId, report: Report) {
         self.limiter.adopt(&report.transfers);
         self.peers.receive(from.0, report, self.clock);
     }
 
-    pub fn path_checked(&mut self, peer: MemberId, sends_reports: bool) {
+    pub(crate) fn path_checked(&mut self, peer: MemberId, sends_reports: bool) {
         self.peers.path_checked(peer.0, sends_reports);
     }
 
-    pub fn peer_gone(&mut self, peer: MemberId) {
+    pub(crate) fn peer_gone(&mut self, peer: MemberId) {
         self.peers.gone(peer.0);
     }
 
     /// The process is about to stop, so no leader may choose it any more.
-    pub fn retire(&mut self) {
+    pub(crate) fn retire(&mut self) {
         self.is_retiring = true;
         self.report.can_lead = false;
     }
 
     /// This member's data is damaged.
-    pub fn quarantine(&mut self) {
+    pub(crate) fn quarantine(&mut self) {
         self.is_quarantined = true;
         self.report.is_quarantined = true;
         self.report.can_lead = false;
     }
 
     /// The damage no longer matters.
-    pub fn end_quarantine(&mut self) {
+    pub(crate) fn end_quarantine(&mut self) {
         self.is_quarantined = false;
         self.report.is_quarantined = false;
     }
 
-    pub fn is_quarantined(&self) -> bool {
+    pub(crate) fn is_quarantined(&self) -> bool {
         self.is_quarantined
     }
 
     /// Whether this leader has had entries for half an election timeout without committing any.
-    pub fn is_commit_overdue(&self) -> bool {
+    pub(crate) fn is_commit_overdue(&self) -> bool {
         self.placement.commit_wait(self.clock) >= self.election / 2
     }
 
     /// Whether this peer has reported within its election timeout.
-    pub fn hears(&self, peer: MemberId) -> bool {
+    pub(crate) fn hears(&self, peer: MemberId) -> bool {
         self.peers.fresh(peer.0).is_some()
     }
 
-    pub fn outlook(&self, seen: &Observation) -> Outlook {
+    pub(crate) fn outlook(&self, seen: &Observation) -> Outlook {
         let reports = seen.voters().filter_map(|id| self.peers.fresh(id));
         if seen.voters().filter(|id| !self.peers.is_gone(*id)).count() < seen.quorum() {
             Outlook::QuorumGone
@@ -308,14 +314,14 @@ impl Fitness {
     }
 
     /// The part of [`Fitness::tick`] that [`Fitness::successor`] and [`Fitness::step_down`] need.
-    pub fn advance(&mut self, seen: &Observation) {
+    pub(crate) fn advance(&mut self, seen: &Observation) {
         self.clock += self.tick;
         self.peers.tick(seen, self.clock);
         self.placement.tick(seen, self.id, self.clock, self.tick);
         self.limiter.tick(self.tick, seen.leader == self.id);
     }
 
-    pub fn tick(&mut self, seen: &Observation) -> Actions {
+    pub(crate) fn tick(&mut self, seen: &Observation) -> Actions {
         self.advance(seen);
         self.probes.follow(seen.leader);
         if seen.members.len() < 2 {
@@ -520,7 +526,7 @@ impl Fitness {
     }
 
     /// The last report again, with the current record of transfers. `None` before the first one.
-    pub fn repeat_report(&mut self) -> Option<Report> {
+    pub(crate) fn repeat_report(&mut self) -> Option<Report> {
         self.report.sequence += 1;
         self.report.transfers = self.limiter.record();
         (self.report.election_us > 0).then(|| self.report.clone())

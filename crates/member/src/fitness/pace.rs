@@ -51,7 +51,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub fn new(tick: Duration, election: Duration, slow_periods: u32) -> Pace {
+    pub(crate) fn new(tick: Duration, election: Duration, slow_periods: u32) -> Pace {
         Pace {
             tick,
             election,
@@ -66,22 +66,27 @@ impl Pace {
         }
     }
 
-    pub fn speed(&self) -> Speed {
+    pub(crate) fn speed(&self) -> Speed {
         self.speed
     }
 
-    pub fn slowness(&self) -> Option<Cause> {
+    pub(crate) fn slowness(&self) -> Option<Cause> {
         self.slowness
     }
 
-    pub fn synced(&mut self, took: Duration) {
+    pub(crate) fn synced(&mut self, took: Duration) {
         self.syncs.add(took);
     }
 
     /// `others` are the speeds of the other voters that are heard. Returns whether to sync the WAL: a suspect disk needs
     /// a measurement in each period, also without writes. The disks that it is compared with need new ones too, or one
     /// fast sync before an idle time would count for all of that time.
-    pub fn tick(&mut self, seen: &Observation, lag: Duration, others: impl Iterator<Item = Speed> + Clone) -> bool {
+    pub(crate) fn tick(
+        &mut self,
+        seen: &Observation,
+        lag: Duration,
+        others: impl Iterator<Item = Speed> + Clone,
+    ) -> bool {
         self.scheduling.add(seen.scheduling_delay);
         self.elapsed += self.tick;
         if self.elapsed < self.election {

@@ -29,7 +29,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub fn new(own_id: u64, election: Duration) -> Peers {
+    pub(crate) fn new(own_id: u64, election: Duration) -> Peers {
         Peers {
             own_id,
             election,
@@ -38,11 +38,11 @@ impl Peers {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.peers.is_empty()
     }
 
-    pub fn tick(&mut self, seen: &Observation, clock: Duration) {
+    pub(crate) fn tick(&mut self, seen: &Observation, clock: Duration) {
         self.clock = clock;
         self.peers.retain(|id, _| seen.members.iter().any(|member| member.id.0 == *id));
         for id in seen.members.iter().map(|member| member.id.0) {
@@ -54,7 +54,7 @@ impl Peers {
         }
     }
 
-    pub fn receive(&mut self, from: u64, report: Report, clock: Duration) {
+    pub(crate) fn receive(&mut self, from: u64, report: Report, clock: Duration) {
         // A peer that restarts with an earlier wall clock sends lower sequence numbers than before. So once its last
         // report is stale, any report is accepted.
         let is_old = self.fresh(from).is_some_and(|last| last.sequence >= report.sequence);
@@ -65,13 +65,13 @@ impl Peers {
         }
     }
 
-    pub fn checks_started(&mut self) {
+    pub(crate) fn checks_started(&mut self) {
         for peer in self.peers.values_mut() {
             peer.checking_since.get_or_insert(self.clock);
         }
     }
 
-    pub fn path_checked(&mut self, id: u64, sends_reports: bool) {
+    pub(crate) fn path_checked(&mut self, id: u64, sends_reports: bool) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         peer.checking_since = None;
         peer.is_checked = true;
@@ -83,7 +83,7 @@ impl Peers {
     }
 
     /// A large write has gone to this peer and come back, which proves as much as a path check.
-    pub fn large_message_passed(&mut self, id: u64) {
+    pub(crate) fn large_message_passed(&mut self, id: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.checking_since = None;
             peer.is_checked = true;
@@ -91,35 +91,35 @@ impl Peers {
     }
 
     /// An exit is reported once, possibly before the first tick that knows the peer.
-    pub fn gone(&mut self, id: u64) {
+    pub(crate) fn gone(&mut self, id: u64) {
         let peer = self.peers.entry(id).or_default();
         peer.is_gone = true;
         peer.is_checked = false;
     }
 
-    pub fn is_gone(&self, id: u64) -> bool {
+    pub(crate) fn is_gone(&self, id: u64) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_gone)
     }
 
     /// The peer's last report, however old.
-    pub fn last(&self, id: u64) -> Option<&Report> {
+    pub(crate) fn last(&self, id: u64) -> Option<&Report> {
         self.peers.get(&id)?.report.as_ref()
     }
 
     /// The peer's last report, if it is no older than the peer's election timeout, so that all members agree on it.
-    pub fn fresh(&self, id: u64) -> Option<&Report> {
+    pub(crate) fn fresh(&self, id: u64) -> Option<&Report> {
         let peer = self.peers.get(&id).filter(|peer| !peer.is_gone)?;
         let age = self.clock.saturating_sub(peer.heard_at);
         peer.report.as_ref().filter(|report| age <= report.election())
     }
 
     /// The fresh report of a peer that also hears this member.
-    pub fn in_contact(&self, id: u64) -> Option<&Report> {
+    pub(crate) fn in_contact(&self, id: u64) -> Option<&Report> {
         self.fresh(id).filter(|report| report.hears.contains(&self.own_id))
     }
 
     /// Whether messages of any size pass in both directions.
-    pub fn reaches(&self, id: u64) -> bool {
+    pub(crate) fn reaches(&self, id: u64) -> bool {
         let Some(peer) = self.peers.get(&id) else { return false };
         match peer.report {
             None => peer.is_checked,
@@ -129,31 +129,31 @@ impl Peers {
         }
     }
 
-    pub fn hears_unreached(&self) -> bool {
+    pub(crate) fn hears_unreached(&self) -> bool {
         self.peers.keys().any(|id| self.in_contact(*id).is_some() && !self.reaches(*id))
     }
 
-    pub fn is_any_worried(&self) -> bool {
+    pub(crate) fn is_any_worried(&self) -> bool {
         self.peers.keys().filter_map(|id| self.fresh(*id)).any(|report| report.is_worried)
     }
 
     /// The median of the jitters that the peers report. Of two middle values, it is the higher one.
-    pub fn median_jitter(&self) -> Option<Duration> {
+    pub(crate) fn median_jitter(&self) -> Option<Duration> {
         let present = self.peers.values().filter(|peer| !peer.is_gone);
         let mut jitters: Vec<u64> = present.filter_map(|peer| Some(peer.report.as_ref()?.jitter_us)).collect();
         jitters.sort_unstable();
         jitters.get(jitters.len() / 2).copied().map(Duration::from_micros)
     }
 
-    pub fn heard(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn heard(&self) -> impl Iterator<Item = u64> {
         self.peers.keys().copied().filter(|id| self.fresh(*id).is_some())
     }
 
-    pub fn checked(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn checked(&self) -> impl Iterator<Item = u64> {
         self.peers.iter().filter(|(_, peer)| peer.is_checked).map(|(id, _)| *id)
     }
 
-    pub fn reached(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn reached(&self) -> impl Iterator<Item = u64> {
         self.peers.keys().copied().filter(|id| self.reaches(*id))
     }
 }

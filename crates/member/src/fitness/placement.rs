@@ -91,7 +91,7 @@ struct Wanted {
 }
 
 impl Placement {
-    pub fn tick(&mut self, seen: &Observation, own_id: u64, clock: Duration, tick: Duration) {
+    pub(crate) fn tick(&mut self, seen: &Observation, own_id: u64, clock: Duration, tick: Duration) {
         if seen.leader != own_id {
             let ended = self.tenure.take().filter(|tenure| seen.leader == 0 && seen.term == tenure.term);
             self.overtaken = ended.and_then(|tenure| Some(tenure.wanted?.transfer));
@@ -116,14 +116,14 @@ impl Placement {
     }
 
     /// How long this leader has had entries without committing any.
-    pub fn commit_wait(&self, clock: Duration) -> Duration {
+    pub(crate) fn commit_wait(&self, clock: Duration) -> Duration {
         self.tenure
             .as_ref()
             .map_or(Duration::ZERO, |tenure| clock - tenure.commit_current_at)
     }
 
     /// Whether a follower has all that was committed a few heartbeats ago. Under load, a distant one never has more.
-    pub fn is_caught_up(&self, follower: &PeerStatus) -> bool {
+    pub(crate) fn is_caught_up(&self, follower: &PeerStatus) -> bool {
         self.tenure
             .as_ref()
             .is_some_and(|tenure| follower.matched >= tenure.older_commit.min(tenure.commit))
@@ -132,20 +132,20 @@ impl Placement {
 
 impl Fitness {
     /// Lets `target` lead for a while, whatever the priorities are.
-    pub fn pin(&mut self, target: MemberId) {
+    pub(crate) fn pin(&mut self, target: MemberId) {
         self.limiter.pin(target, self.settings.delays.pin);
     }
 
     /// A leader has told this member to take over. If that leader is of unknown status, such as etcd, it cannot report
     /// whether an operator ran `move-leader`. This member assumes so, and pins itself unless it is an arbiter.
-    pub fn asked_to_lead(&mut self, leader: MemberId) {
+    pub(crate) fn asked_to_lead(&mut self, leader: MemberId) {
         if self.peers.last(leader.0).is_none() && self.settings.priority > 0 {
             self.pin(MemberId(self.id));
         }
     }
 
     /// The transfer by which a leader with a stalled disk or damaged data gives up leadership now.
-    pub fn step_down(&mut self, seen: &Observation, cause: TransferCause) -> Option<Transfer> {
+    pub(crate) fn step_down(&mut self, seen: &Observation, cause: TransferCause) -> Option<Transfer> {
         let transfer = self.transfer(seen, cause)?;
         self.limiter.admits(cause).then_some(transfer)
     }

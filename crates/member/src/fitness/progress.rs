@@ -49,25 +49,25 @@ fn push_bounded<T>(list: &mut VecDeque<T>, item: T, limit: usize) {
 
 impl Probes {
     /// Whether the member has caught up once. Until then it is starting, and serves no client.
-    pub fn has_completed(&self) -> bool {
+    pub(crate) fn has_completed(&self) -> bool {
         self.has_completed
     }
 
     /// A new leader may be nearer or farther, and the old one may have been replaced for its delays. So a leader change
     /// discards the measured latencies.
-    pub fn follow(&mut self, leader: u64) {
+    pub(crate) fn follow(&mut self, leader: u64) {
         if leader != 0 && std::mem::replace(&mut self.leader, leader) != leader {
             self.latencies.clear();
         }
     }
 
-    pub fn sent(&mut self, id: u64, clock: Duration, now: Duration) {
+    pub(crate) fn sent(&mut self, id: u64, clock: Duration, now: Duration) {
         let is_first = self.unconfirmed_since.is_none();
         self.unconfirmed_since.get_or_insert(clock);
         push_bounded(&mut self.unconfirmed, Unconfirmed { id, sent: now, is_first }, MAX_PROBES);
     }
 
-    pub fn confirmed(&mut self, context: &[u8], index: u64, clock: Duration, now: Duration) {
+    pub(crate) fn confirmed(&mut self, context: &[u8], index: u64, clock: Duration, now: Duration) {
         let Some(position) = self.unconfirmed.iter().position(|probe| probe.id.to_be_bytes() == context) else {
             return;
         };
@@ -89,7 +89,7 @@ impl Probes {
     }
 
     /// Returns when the newest probe that this index completes was sent.
-    pub fn applied(&mut self, index: u64, clock: Duration) -> Option<Duration> {
+    pub(crate) fn applied(&mut self, index: u64, clock: Duration) -> Option<Duration> {
         if index > self.applied {
             self.applied = index;
             self.applied_clock = clock;
@@ -100,22 +100,22 @@ impl Probes {
     }
 
     /// How long probes have waited without any response.
-    pub fn confirm_wait(&self, clock: Duration) -> Duration {
+    pub(crate) fn confirm_wait(&self, clock: Duration) -> Duration {
         self.unconfirmed_since.map_or(Duration::ZERO, |since| clock - since)
     }
 
     /// How long the oldest confirmed probe has waited for its index.
-    pub fn lag(&self, clock: Duration) -> Duration {
+    pub(crate) fn lag(&self, clock: Duration) -> Duration {
         self.unapplied.front().map_or(Duration::ZERO, |probe| clock - probe.confirmed_clock)
     }
 
     /// How long a confirmed probe has waited without any entry being applied.
-    pub fn apply_wait(&self, clock: Duration) -> Duration {
+    pub(crate) fn apply_wait(&self, clock: Duration) -> Duration {
         self.lag(clock).min(clock - self.applied_clock)
     }
 
     /// By how much the recent responses exceeded the fastest, apart from a few outliers.
-    pub fn jitter(&self) -> Duration {
+    pub(crate) fn jitter(&self) -> Duration {
         let mut sorted = Vec::from(self.latencies.clone());
         sorted.sort_unstable();
         sorted.iter().nth_back(OUTLIERS).map_or(Duration::ZERO, |slow| *slow - sorted[0])

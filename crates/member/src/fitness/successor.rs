@@ -13,14 +13,14 @@ const ABSTAIN_ELECTIONS: u32 = 10;
 
 /// Why a leader looks for a successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// It shuts down, or is removed.
     Leaving,
     Automatic(TransferCause),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Successor {
+pub(crate) struct Successor {
     pub id: MemberId,
     /// It cannot be brought up to date, so it must campaign with the Raft log that it has.
     pub is_forced: bool,
@@ -28,7 +28,7 @@ pub struct Successor {
 
 /// A member's position in an election: the lowest campaigns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rank {
+pub(crate) struct Rank {
     /// It is an arbiter, quarantined or slow.
     is_last_resort: bool,
     priority: Reverse<u32>,
@@ -81,7 +81,7 @@ struct Candidate<'a> {
 impl Fitness {
     /// The best voter to take over from this member. `None` if no voter is eligible for this reason, or if this member
     /// does not lead: Raft would forward the transfer, which would depose the new leader.
-    pub fn successor(&self, seen: &Observation, reason: Reason) -> Option<Successor> {
+    pub(crate) fn successor(&self, seen: &Observation, reason: Reason) -> Option<Successor> {
         if seen.leader != self.id {
             return None;
         }
@@ -189,7 +189,7 @@ impl Fitness {
         Served::count(seen, |id| id == self.id || is_served(id))
     }
 
-    pub fn rank(&self, id: u64) -> Rank {
+    pub(crate) fn rank(&self, id: u64) -> Rank {
         let rank = |priority: u32, election, is_quarantined: bool, is_slow: bool| Rank {
             is_last_resort: priority == 0 || is_quarantined || is_slow && self.settings.steps_aside,
             priority: Reverse(priority),
@@ -210,7 +210,7 @@ impl Fitness {
     }
 
     /// Whether this member should campaign only after the other voters have failed.
-    pub fn is_reluctant(&self, voters: &[u64]) -> bool {
+    pub(crate) fn is_reluctant(&self, voters: &[u64]) -> bool {
         let is_preferred = |id: &u64| {
             let other = self.rank(*id);
             let Reverse(other_priority) = other.priority;

@@ -35,23 +35,23 @@ impl Attachments {
         self.part_hasher.hash_one(key) as usize % PARTS
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<LeaseId> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<LeaseId> {
         if self.is_empty() {
             return None;
         }
         self.parts[self.part_of(key)].get(key).copied()
     }
 
-    pub fn insert(&mut self, key: Arc<[u8]>, lease: LeaseId) {
+    pub(crate) fn insert(&mut self, key: Arc<[u8]>, lease: LeaseId) {
         let part = self.part_of(&key);
         self.len += usize::from(self.parts[part].insert(key, lease).is_none());
     }
 
-    pub fn remove(&mut self, key: &[u8]) {
+    pub(crate) fn remove(&mut self, key: &[u8]) {
         let part = self.part_of(key);
         self.len -= usize::from(self.parts[part].remove(key).is_some());
     }

@@ -40,7 +40,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub fn new(id: LeaseId, ttl: i64, checkpointed: i64) -> Lease {
+    pub(crate) fn new(id: LeaseId, ttl: i64, checkpointed: i64) -> Lease {
         Lease {
             id,
             ttl,
@@ -54,37 +54,37 @@ impl Lease {
         }
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.deadline.load(Ordering::SeqCst)
     }
 
-    pub fn set_deadline(&self, deadline: u64) {
+    pub(crate) fn set_deadline(&self, deadline: u64) {
         self.deadline.store(deadline, Ordering::SeqCst);
     }
 
-    pub fn clear_deadline(&self) {
+    pub(crate) fn clear_deadline(&self) {
         self.set_deadline(NEVER);
     }
 
     /// Restarts the timer with [`Lease::time_to_live`] plus `extend`.
-    pub fn refresh(&self, now: Duration, extend: Duration) {
+    pub(crate) fn refresh(&self, now: Duration, extend: Duration) {
         let left = Duration::from_secs(self.time_to_live().max(0) as u64);
         self.set_deadline(nanos(now.saturating_add(extend).saturating_add(left)));
     }
 
     /// The seconds that a restarted timer gets: the checkpointed remainder, or else the full TTL.
-    pub fn time_to_live(&self) -> i64 {
+    pub(crate) fn time_to_live(&self) -> i64 {
         match self.checkpointed() {
             0 => self.ttl,
             left => left,
         }
     }
 
-    pub fn checkpointed(&self) -> i64 {
+    pub(crate) fn checkpointed(&self) -> i64 {
         self.checkpointed.load(Ordering::Acquire)
     }
 
-    pub fn set_checkpointed(&self, seconds: i64) {
+    pub(crate) fn set_checkpointed(&self, seconds: i64) {
         self.checkpointed.store(seconds.max(0), Ordering::Release);
         self.checkpoint_in_flight.store(false, Ordering::Release);
     }
@@ -93,7 +93,7 @@ impl Lease {
     ///
     /// This sets the flag and then reads the deadline, and a renewal does the opposite. So, with sequential consistency,
     /// either the checkpoint has the new deadline, or the renewal sees it and resets it.
-    pub fn begin_checkpoint(&self, now: Duration) -> Option<i64> {
+    pub(crate) fn begin_checkpoint(&self, now: Duration) -> Option<i64> {
         let is_due = |left: &i64| (1..self.ttl).contains(left);
         Some(self.remaining_seconds_ceil(now)).filter(is_due)?;
         self.checkpoint_in_flight.store(true, Ordering::SeqCst);
@@ -102,48 +102,48 @@ impl Lease {
     }
 
     /// Whether a checkpoint holds, or is about to hold, less than the full TTL.
-    pub fn has_checkpoint(&self) -> bool {
+    pub(crate) fn has_checkpoint(&self) -> bool {
         self.checkpoint_in_flight.load(Ordering::SeqCst) || self.checkpointed() > 0
     }
 
-    pub fn is_expired(&self, now: Duration) -> bool {
+    pub(crate) fn is_expired(&self, now: Duration) -> bool {
         self.deadline() <= nanos(now)
     }
 
     /// The time left; zero once it has expired.
-    pub fn remaining(&self, now: Duration) -> Duration {
+    pub(crate) fn remaining(&self, now: Duration) -> Duration {
         Duration::from_nanos(self.deadline().saturating_sub(nanos(now)))
     }
 
     /// Seconds left, rounded towards zero. As in etcd, it is negative from one second after expiry.
-    pub fn remaining_seconds(&self, now: Duration) -> i64 {
+    pub(crate) fn remaining_seconds(&self, now: Duration) -> i64 {
         let left = i128::from(self.deadline().min(i64::MAX as u64)) - i128::from(nanos(now));
         (left / 1_000_000_000) as i64
     }
 
     /// Seconds left, rounded up.
-    pub fn remaining_seconds_ceil(&self, now: Duration) -> i64 {
+    pub(crate) fn remaining_seconds_ceil(&self, now: Duration) -> i64 {
         self.remaining(now).as_nanos().div_ceil(1_000_000_000) as i64
     }
 
-    pub fn is_revoked(&self) -> bool {
+    pub(crate) fn is_revoked(&self) -> bool {
         self.revoked.load(Ordering::Acquire)
     }
 
-    pub fn revoke(&self) {
+    pub(crate) fn revoke(&self) {
         self.revoked.store(true, Ordering::Release);
     }
 
-    pub fn is_revocation_proposed(&self) -> bool {
+    pub(crate) fn is_revocation_proposed(&self) -> bool {
         self.revocation_proposed.load(Ordering::Relaxed)
     }
 
-    pub fn mark_revocation_proposed(&self) {
+    pub(crate) fn mark_revocation_proposed(&self) {
         self.revocation_proposed.store(true, Ordering::Relaxed);
     }
 
     /// Returns false if a revocation since the deadline began less than `retry` ago, and so may still be in flight.
-    pub fn begin_revocation(&self, now: Duration, retry: Duration) -> bool {
+    pub(crate) fn begin_revocation(&self, now: Duration, retry: Duration) -> bool {
         let began = self.revocation_began.load(Ordering::Relaxed);
         if began >= self.deadline() && now < Duration::from_nanos(began) + retry {
             return false;
@@ -152,25 +152,25 @@ impl Lease {
         true
     }
 
-    pub fn attach(&self, key: Arc<[u8]>) {
+    pub(crate) fn attach(&self, key: Arc<[u8]>) {
         self.keys.lock().insert(key);
     }
 
-    pub fn detach(&self, key: &[u8]) {
+    pub(crate) fn detach(&self, key: &[u8]) {
         self.keys.lock().remove(key);
     }
 
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.keys.lock().len()
     }
 
     /// Attached keys, sorted.
-    pub fn keys(&self) -> Vec<Bytes> {
+    pub(crate) fn keys(&self) -> Vec<Bytes> {
         self.keys.lock().iter().map(|key| Bytes::copy_from_slice(key)).collect()
     }
 
     /// The value in the `lease` bucket.
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         schema::encode_lease(&leasepb::Lease {
             id: self.id.0,
             ttl: self.ttl,

@@ -154,7 +154,7 @@ impl Lessor {
 
     /// The checkpoint that restores a lease's full TTL, if an earlier one holds less. It must be proposed and applied
     /// before the renewal is acknowledged.
-    pub fn reset_before_renewal(&self, id: LeaseId) -> Option<LeaseCheckpoint> {
+    pub(crate) fn reset_before_renewal(&self, id: LeaseId) -> Option<LeaseCheckpoint> {
         let recorded = self.inner.config.checkpoints && self.get(id)?.has_checkpoint();
         recorded.then_some(LeaseCheckpoint {
             id: id.0,
@@ -177,18 +177,18 @@ impl Lessor {
     }
 
     /// The keys of a lease, sorted; `None` if the lease does not exist.
-    pub fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
+    pub(crate) fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
         Some(self.get(id)?.keys())
     }
 
     /// The number of a lease's keys, if it exists and has expired.
-    pub fn expired_keys(&self, id: LeaseId, now: Duration) -> Option<usize> {
+    pub(crate) fn expired_keys(&self, id: LeaseId, now: Duration) -> Option<usize> {
         self.get(id).filter(|lease| lease.is_expired(now)).map(|lease| lease.key_count())
     }
 
     /// The same, if the caller should propose the lease's revocation now. Two in flight could delete a lease that a
     /// client has granted with the same ID between them.
-    pub fn begin_revocation(&self, id: LeaseId, now: Duration) -> Option<usize> {
+    pub(crate) fn begin_revocation(&self, id: LeaseId, now: Duration) -> Option<usize> {
         let lease = self.get(id)?;
         let has_begun = lease.is_expired(now) && lease.begin_revocation(now, self.inner.config.revoke_retry);
         has_begun.then(|| lease.key_count())
@@ -224,7 +224,7 @@ impl Lessor {
     }
 
     /// Stops all lease timers, because this member no longer leads.
-    pub fn demote(&self) {
+    pub(crate) fn demote(&self) {
         self.inner.primary.store(false, Ordering::SeqCst);
         for shard in &self.inner.shards {
             shard.read().values().for_each(|lease| lease.clear_deadline());
@@ -235,7 +235,7 @@ impl Lessor {
 
     /// At most `limit` expired leases whose revocation is due. A lease is returned again after `revoke_retry`, until it
     /// is revoked.
-    pub fn expired(&self, now: Duration, limit: usize) -> Vec<LeaseId> {
+    pub(crate) fn expired(&self, now: Duration, limit: usize) -> Vec<LeaseId> {
         if !self.is_primary() {
             return Vec::new();
         }
@@ -260,7 +260,7 @@ impl Lessor {
     }
 
     /// At most `limit` checkpoints that are due; none unless checkpoints are enabled.
-    pub fn due_checkpoints(&self, now: Duration, limit: usize) -> Vec<LeaseCheckpoint> {
+    pub(crate) fn due_checkpoints(&self, now: Duration, limit: usize) -> Vec<LeaseCheckpoint> {
         if !self.inner.config.checkpoints || !self.is_primary() {
             return Vec::new();
         }

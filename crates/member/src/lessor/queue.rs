@@ -44,21 +44,21 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub fn push(&mut self, at: u64, lease: Arc<Lease>) {
+    pub(crate) fn push(&mut self, at: u64, lease: Arc<Lease>) {
         self.heap.push(Entry { at, lease });
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.heap.clear();
     }
 
     /// Replaces the contents, in linear time.
-    pub fn rebuild(&mut self, entries: impl Iterator<Item = (u64, Arc<Lease>)>) {
+    pub(crate) fn rebuild(&mut self, entries: impl Iterator<Item = (u64, Arc<Lease>)>) {
         self.heap = entries.map(|(at, lease)| Entry { at, lease }).collect();
     }
 
     /// Pops the next lease that is due and not revoked.
-    pub fn pop_due(&mut self, now: Duration) -> Option<Arc<Lease>> {
+    pub(crate) fn pop_due(&mut self, now: Duration) -> Option<Arc<Lease>> {
         while self.heap.peek().is_some_and(|entry| entry.at <= nanos(now)) {
             let entry = self.heap.pop()?;
             if !entry.lease.is_revoked() {
@@ -69,14 +69,14 @@ impl Queue {
     }
 
     /// Bounds the queue, where leases with long TTLs would otherwise stay until their deadlines even if revoked.
-    pub fn drop_revoked_beyond(&mut self, live: usize) {
+    pub(crate) fn drop_revoked_beyond(&mut self, live: usize) {
         if self.heap.len() > 2 * live + SLACK {
             self.heap.retain(|entry| !entry.lease.is_revoked());
         }
     }
 
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }
 }

@@ -30,7 +30,7 @@ impl LeaseWriter {
         }
     }
 
-    pub fn lessor(&self) -> &Lessor {
+    pub(crate) fn lessor(&self) -> &Lessor {
         &self.lessor
     }
 
@@ -43,7 +43,7 @@ impl LeaseWriter {
     }
 
     /// Drops all leases, before those of a received database are restored.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.keys = Attachments::default();
         for shard in &self.lessor.inner.shards {
             let removed = std::mem::take(&mut *shard.write());
@@ -66,7 +66,7 @@ impl LeaseWriter {
     ///
     /// # Errors
     /// `NotFound` for ID 0, `TtlTooLarge` or `Exists`, checked in this order as in etcd.
-    pub fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration, batch: &mut Batch) -> Result<i64, LeaseError> {
+    pub(crate) fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration, batch: &mut Batch) -> Result<i64, LeaseError> {
         if id.0 == 0 {
             return Err(LeaseError::NotFound);
         }
@@ -93,7 +93,7 @@ impl LeaseWriter {
     ///
     /// # Errors
     /// `NotFound`.
-    pub fn revoke(&mut self, id: LeaseId, batch: &mut Batch) -> Result<Vec<Bytes>, LeaseError> {
+    pub(crate) fn revoke(&mut self, id: LeaseId, batch: &mut Batch) -> Result<Vec<Bytes>, LeaseError> {
         let lease = self.lessor.shard(id).write().remove(&id.0).ok_or(LeaseError::NotFound)?;
         self.lessor.inner.count.fetch_sub(1, Ordering::Relaxed);
         lease.revoke();
@@ -110,7 +110,14 @@ impl LeaseWriter {
     }
 
     /// Records a lease's remaining TTL, and stores it in the database if `persist` is set. An unknown lease is ignored.
-    pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, persist: bool, now: Duration, batch: &mut Batch) {
+    pub(crate) fn checkpoint(
+        &mut self,
+        id: LeaseId,
+        remaining_ttl: i64,
+        persist: bool,
+        now: Duration,
+        batch: &mut Batch,
+    ) {
         let Some(lease) = self.lessor.get(id) else { return };
         lease.set_checkpointed(remaining_ttl);
         if persist {
@@ -119,11 +126,6 @@ impl LeaseWriter {
         if self.lessor.is_primary() {
             self.lessor.schedule_checkpoint(&lease, now);
         }
-    }
-
-    /// Whether any key is attached to a lease.
-    pub fn has_keys(&self) -> bool {
-        !self.keys.is_empty()
     }
 }
 

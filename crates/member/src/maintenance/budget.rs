@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 /// One stalled slice says little about the next.
-pub const MAX_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Shorter slices are charged together, because timers are too coarse for their pauses.
 pub const MIN_CHARGE: Duration = Duration::from_millis(4);
 /// A member without requests for this long is idle.

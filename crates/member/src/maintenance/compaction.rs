@@ -14,14 +14,14 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 const SAMPLES: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum CompactionMode {
     Periodic(Duration),
     Revision { keep: i64, interval: Duration },
 }
 
 #[derive(Debug)]
 pub struct AutoCompactor {
-    mode: Mode,
+    mode: CompactionMode,
     /// The oldest sample is as old as the period, once there are enough.
     samples: VecDeque<i64>,
     compacted: i64,
@@ -29,14 +29,14 @@ pub struct AutoCompactor {
 }
 
 impl AutoCompactor {
-    pub fn new(mode: Mode, now: Duration, revision: i64) -> AutoCompactor {
+    pub fn new(mode: CompactionMode, now: Duration, revision: i64) -> AutoCompactor {
         AutoCompactor {
             mode,
             samples: VecDeque::from([revision]),
             compacted: 0,
             not_before: match mode {
-                Mode::Periodic(period) => now + period,
-                Mode::Revision { .. } => now,
+                CompactionMode::Periodic(period) => now + period,
+                CompactionMode::Revision { .. } => now,
             },
         }
     }
@@ -44,8 +44,8 @@ impl AutoCompactor {
     /// The minimum time before each [`AutoCompactor::step`].
     pub fn interval(&self) -> Duration {
         match self.mode {
-            Mode::Periodic(period) => period.min(MAX_INTERVAL) / SAMPLES,
-            Mode::Revision { interval, .. } => interval,
+            CompactionMode::Periodic(period) => period.min(MAX_INTERVAL) / SAMPLES,
+            CompactionMode::Revision { interval, .. } => interval,
         }
     }
 
@@ -53,8 +53,8 @@ impl AutoCompactor {
     /// is due.
     pub fn step(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
         let target = match self.mode {
-            Mode::Revision { keep, .. } => revision.saturating_sub(keep),
-            Mode::Periodic(period) => {
+            CompactionMode::Revision { keep, .. } => revision.saturating_sub(keep),
+            CompactionMode::Periodic(period) => {
                 let oldest = self.samples[0];
                 self.samples.push_back(revision);
                 if self.samples.len() as u128 > period.as_nanos() / self.interval().as_nanos().max(1) + 1 {
@@ -69,7 +69,7 @@ impl AutoCompactor {
     /// Records a compaction to this revision, whichever client requested it.
     pub fn compacted(&mut self, now: Duration, revision: i64) {
         self.compacted = revision;
-        if let Mode::Periodic(period) = self.mode {
+        if let CompactionMode::Periodic(period) = self.mode {
             self.not_before = now + period.min(MAX_INTERVAL);
         }
     }
@@ -82,7 +82,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     /// The minute and the revision of each compaction.
-    fn run(mode: Mode, hours: u32, revisions_per_hour: u64) -> Vec<(u64, i64)> {
+    fn run(mode: CompactionMode, hours: u32, revisions_per_hour: u64) -> Vec<(u64, i64)> {
         let mut compactor = AutoCompactor::new(mode, Duration::ZERO, 1);
         let (mut now, mut compactions) = (Duration::ZERO, Vec::new());
         while now < HOUR * hours {
@@ -98,19 +98,22 @@ mod tests {
     #[test]
     fn periodic_mode_retains_the_period() {
         // The samples reach back a little further than the period: 66 minutes for an hour.
-        assert_eq!(run(Mode::Periodic(HOUR), 3, 100), [(60, 1), (120, 91), (180, 191)]);
-        assert_eq!(run(Mode::Periodic(HOUR / 2), 1, 100), [(30, 1), (60, 46)]);
-        assert_eq!(run(Mode::Periodic(5 * HOUR), 7, 100), [(300, 1), (360, 91), (420, 191)]);
+        assert_eq!(run(CompactionMode::Periodic(HOUR), 3, 100), [(60, 1), (120, 91), (180, 191)]);
+        assert_eq!(run(CompactionMode::Periodic(HOUR / 2), 1, 100), [(30, 1), (60, 46)]);
+        assert_eq!(run(CompactionMode::Periodic(5 * HOUR), 7, 100), [(300, 1), (360, 91), (420, 191)]);
     }
 
     #[test]
     fn revision_mode_retains_the_revision_count() {
         let (keep, interval) = (60, HOUR / 2);
-        assert_eq!(run(Mode::Revision { keep, interval }, 2, 100), [(60, 41), (90, 91), (120, 141)]);
+        assert_eq!(
+            run(CompactionMode::Revision { keep, interval }, 2, 100),
+            [(60, 41), (90, 91), (120, 141)]
+        );
     }
 
     #[test]
     fn an_idle_store_is_compacted_once() {
-        assert_eq!(run(Mode::Periodic(HOUR), 5, 0), [(60, 1)]);
+        assert_eq!(run(CompactionMode::Periodic(HOUR), 5, 0), [(60, 1)]);
     }
 }

@@ -24,10 +24,10 @@ pub struct PeerHash {
 }
 
 /// Each other member, with its response if it gave one.
-pub type Responses = Vec<(MemberId, Option<PeerHash>)>;
+pub type HashResponses = Vec<(MemberId, Option<PeerHash>)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CheckKind {
     /// Hashes all data (`--corrupt-check-time`).
     Full,
     /// Compares the hashes that compactions compute anyway (`CompactHashCheck`). Unless `forced` by an explicit feature
@@ -37,22 +37,22 @@ pub enum Kind {
     Own { is_full: bool },
 }
 
-impl Kind {
+impl CheckKind {
     /// Whether a mismatch raises the CORRUPT alarm, in addition to being logged and counted.
     pub fn raises_alarm(self) -> bool {
-        matches!(self, Kind::Full | Kind::Compaction { forced: true })
+        matches!(self, CheckKind::Full | CheckKind::Compaction { forced: true })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum CheckStep {
     /// Hash the local store at its current revision.
     HashLocal,
     /// Ask all other members for their hash up to this revision.
     AskPeers(i64),
     /// Wait for a read index.
     ReadIndex,
-    /// The check is over. Report the members of the mismatch; see [`Kind::raises_alarm`].
+    /// The check is over. Report the members of the mismatch; see [`CheckKind::raises_alarm`].
     Done {
         /// The peers (`Full`) or compactions that were compared; `None` if the check was not due.
         compared: Option<usize>,
@@ -62,10 +62,10 @@ pub enum Step {
 
 /// The result of the previous step. After a failed step, the caller begins again with `Start`.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum CheckEvent {
     Start,
     Hashed(HashKv),
-    Responses(Responses),
+    Responses(HashResponses),
     CaughtUp,
 }
 
@@ -81,17 +81,17 @@ pub struct Mismatch {
 
 #[derive(Debug)]
 pub struct CorruptionCheck {
-    kind: Kind,
+    kind: CheckKind,
     /// The local hashes that the peers are being asked about, the current one first.
     hashes: VecDeque<HashKv>,
-    responses: Responses,
+    responses: HashResponses,
     compared: usize,
     /// The newest compaction with a verdict.
     settled: i64,
 }
 
 impl CorruptionCheck {
-    pub fn new(kind: Kind) -> CorruptionCheck {
+    pub fn new(kind: CheckKind) -> CorruptionCheck {
         CorruptionCheck {
             kind,
             hashes: VecDeque::new(),
@@ -106,40 +106,40 @@ impl CorruptionCheck {
         self.settled > 0
     }
 
-    pub fn step(&mut self, member: &Handles, event: Event) -> Step {
+    pub fn step(&mut self, member: &Handles, event: CheckEvent) -> CheckStep {
         match event {
-            Event::Start => self.start(member),
-            Event::Hashed(hash) => match self.hashes.pop_front() {
+            CheckEvent::Start => self.start(member),
+            CheckEvent::Hashed(hash) => match self.hashes.pop_front() {
                 None => {
                     self.hashes.push_back(hash);
                     self.query_peers(member)
                 }
-                Some(before) => Step::Done {
+                Some(before) => CheckStep::Done {
                     compared: Some(self.responses.iter().filter(|(_, hash)| hash.is_some()).count()),
                     mismatch: first_mismatch(member.member_id, before, hash, &self.responses),
                 },
             },
             // If another member has led meanwhile, the peers may be ahead of this one.
-            Event::Responses(responses) if self.kind == Kind::Full => {
+            CheckEvent::Responses(responses) if self.kind == CheckKind::Full => {
                 self.responses = responses;
-                Step::ReadIndex
+                CheckStep::ReadIndex
             }
-            Event::CaughtUp => Step::HashLocal,
-            Event::Responses(responses) => self.compare_compaction(member, &responses),
+            CheckEvent::CaughtUp => CheckStep::HashLocal,
+            CheckEvent::Responses(responses) => self.compare_compaction(member, &responses),
         }
     }
 
-    fn start(&mut self, member: &Handles) -> Step {
+    fn start(&mut self, member: &Handles) -> CheckStep {
         self.hashes.clear();
         self.compared = 0;
         let hashes_are_comparable = member.cluster.version().is_some_and(|version| version >= IDENTICAL_HASHES_FROM);
         match self.kind {
-            Kind::Full if member.leads() => return Step::HashLocal,
-            Kind::Compaction { forced } if member.leads() && (forced || hashes_are_comparable) => {}
+            CheckKind::Full if member.leads() => return CheckStep::HashLocal,
+            CheckKind::Compaction { forced } if member.leads() && (forced || hashes_are_comparable) => {}
             // With fewer members, no majority can be against one.
-            Kind::Own { is_full } if hashes_are_comparable && member.cluster.members().len() >= 3 => {
+            CheckKind::Own { is_full } if hashes_are_comparable && member.cluster.members().len() >= 3 => {
                 if is_full {
-                    return Step::HashLocal;
+                    return CheckStep::HashLocal;
                 }
             }
             _ => return self.done(None),
@@ -149,23 +149,23 @@ impl CorruptionCheck {
         self.query_peers(member)
     }
 
-    fn query_peers(&mut self, member: &Handles) -> Step {
+    fn query_peers(&mut self, member: &Handles) -> CheckStep {
         // With no key left at a revision, etcd's format hashes the compacted revisions too, except in the hash of a
         // compaction to that very revision. Healthy members then differ.
         let is_ambiguous = |hash: &mut HashKv| hash.compact_revision > 0 && !member.store.had_keys_at(hash.revision);
         while self.hashes.pop_front_if(is_ambiguous).is_some() {}
         self.hashes
             .front()
-            .map_or_else(|| self.done(None), |hash| Step::AskPeers(hash.revision))
+            .map_or_else(|| self.done(None), |hash| CheckStep::AskPeers(hash.revision))
     }
 
-    fn done(&self, mismatch: Option<Mismatch>) -> Step {
+    fn done(&self, mismatch: Option<Mismatch>) -> CheckStep {
         let compared = Some(self.compared).filter(|count| *count > 0);
-        Step::Done { compared, mismatch }
+        CheckStep::Done { compared, mismatch }
     }
 
     /// Goes back through the compactions until one gives a verdict.
-    fn compare_compaction(&mut self, member: &Handles, responses: &Responses) -> Step {
+    fn compare_compaction(&mut self, member: &Handles, responses: &HashResponses) -> CheckStep {
         let Some(hash) = self.hashes.pop_front() else {
             return self.done(None);
         };
@@ -174,7 +174,7 @@ impl CorruptionCheck {
             return self.query_peers(member);
         };
         // Without a majority, a member learns nothing about its own data. An absent peer may complete one later.
-        if !(matches!(self.kind, Kind::Own { .. }) && members == [MemberId(0)]) {
+        if !(matches!(self.kind, CheckKind::Own { .. }) && members == [MemberId(0)]) {
             self.settled = hash.revision;
         }
         let reason = "Detected compaction hash mismatch";
@@ -183,13 +183,13 @@ impl CorruptionCheck {
 }
 
 /// Whether a peer's hash shows other data; `None` if the hashes differ and cannot be compared.
-pub fn differs(own: HashKv, peer: PeerHash) -> Option<bool> {
+pub fn hash_differs(own: HashKv, peer: PeerHash) -> Option<bool> {
     (peer.hash == own.hash || peer.compact_revision == own.compact_revision).then_some(peer.hash != own.hash)
 }
 
 /// The peers were queried at the revision of `before`. `after` was computed once this member had applied every entry
 /// that they can have applied.
-fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &Responses) -> Option<Mismatch> {
+fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &HashResponses) -> Option<Mismatch> {
     let mismatch = |id, reason| Mismatch {
         members: vec![id],
         hash: before,
@@ -206,7 +206,7 @@ fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &Re
             "revision from follower must be less than or equal to leader's"
         } else if peer.compact_revision > after.compact_revision {
             "compact revision from follower must be less than or equal to leader's"
-        } else if differs(before, peer) == Some(true) {
+        } else if hash_differs(before, peer) == Some(true) {
             "same compact revision then hashes must match"
         } else {
             return None;
@@ -216,7 +216,7 @@ fn first_mismatch(local: MemberId, before: HashKv, after: HashKv, responses: &Re
 }
 
 /// The members whose hash differs from the majority's. `None` if all comparable hashes agree, but some are missing.
-fn mismatched_members(local: MemberId, own: HashKv, responses: &Responses) -> Option<Vec<MemberId>> {
+fn mismatched_members(local: MemberId, own: HashKv, responses: &HashResponses) -> Option<Vec<MemberId>> {
     let mut by_hash = BTreeMap::from([(own.hash, vec![local])]);
     for (id, peer) in responses {
         if let Some(peer) = peer.filter(|peer| peer.compact_revision == own.compact_revision) {

@@ -96,15 +96,15 @@ impl Churn {
 
 /// The state of the database, as far as it can make another run worthwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trigger {
+pub struct DefragTrigger {
     /// Only compactions free much.
     pub finished_compaction: Option<i64>,
     pub is_near_quota: bool,
 }
 
-impl Trigger {
-    pub fn of(member: &Handles) -> Trigger {
-        Trigger {
+impl DefragTrigger {
+    pub fn of(member: &Handles) -> DefragTrigger {
+        DefragTrigger {
             finished_compaction: member.store.finished_compaction(),
             is_near_quota: !member.quota.has_room(member.backend.size()),
         }
@@ -112,7 +112,7 @@ impl Trigger {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum DefragStep {
     /// Call [`AutoDefrag::poll`] at [`AutoDefrag::due_at`].
     Idle,
     /// Commit, and pass the file's sizes to [`AutoDefrag::measured`].
@@ -126,7 +126,7 @@ pub enum Step {
 #[derive(Debug)]
 struct Run {
     started: Duration,
-    trigger: Trigger,
+    trigger: DefragTrigger,
     freed_bytes: u64,
     backoff: Duration,
 }
@@ -137,7 +137,7 @@ pub struct AutoDefrag {
     due_at: Duration,
     run: Option<Run>,
     /// The trigger of the last complete run.
-    last: Option<Trigger>,
+    last: Option<DefragTrigger>,
     churn: Churn,
     /// The largest size of the file since the last manual defragmentation.
     largest_size: u64,
@@ -171,13 +171,13 @@ impl AutoDefrag {
     }
 
     /// Call it before [`AutoDefrag::poll`]. It finishes a run early if writes need all the space that is still free.
-    pub fn reconsider(&mut self, now: Duration, trigger: Trigger, size: u64) -> Option<Step> {
+    pub fn reconsider(&mut self, now: Duration, trigger: DefragTrigger, size: u64) -> Option<DefragStep> {
         let is_futile = size.saturating_sub(self.churn.live?) < self.churn.expected(now);
         let run = self
             .run
             .take_if(|run| is_futile && !run.trigger.is_near_quota && !trigger.is_near_quota)?;
         self.due_at = now + POLL_INTERVAL;
-        Some(Step::Finished {
+        Some(DefragStep::Finished {
             freed_bytes: run.freed_bytes,
             took: now - run.started,
         })
@@ -188,17 +188,17 @@ impl AutoDefrag {
         self.due_at = self.due_at.max(end);
     }
 
-    pub fn poll(&mut self, now: Duration, trigger: Trigger, is_compacting: bool) -> Step {
+    pub fn poll(&mut self, now: Duration, trigger: DefragTrigger, is_compacting: bool) -> DefragStep {
         if now < self.due_at {
-            return Step::Idle;
+            return DefragStep::Idle;
         }
         self.due_at = now + POLL_INTERVAL;
         if self.run.is_some() {
-            return Step::Reclaim;
+            return DefragStep::Reclaim;
         }
         // A compaction in progress is about to free more.
         if self.last == Some(trigger) || is_compacting {
-            return Step::Idle;
+            return DefragStep::Idle;
         }
         self.run = Some(Run {
             started: now,
@@ -206,17 +206,21 @@ impl AutoDefrag {
             freed_bytes: 0,
             backoff: POLL_INTERVAL,
         });
-        Step::Measure
+        DefragStep::Measure
     }
 
-    pub fn measured(&mut self, size: u64, free: u64) -> Step {
+    pub fn measured(&mut self, size: u64, free: u64) -> DefragStep {
         self.largest_size = self.largest_size.max(size);
         self.run.take_if(|run| {
             let is_near_quota = run.trigger.is_near_quota;
             let reused = if is_near_quota { 0 } else { self.churn.expected(run.started) };
             !is_worthwhile(size, free.saturating_sub(reused), self.min_free_bytes, is_near_quota)
         });
-        if self.run.is_some() { Step::Reclaim } else { Step::Idle }
+        if self.run.is_some() {
+            DefragStep::Reclaim
+        } else {
+            DefragStep::Idle
+        }
     }
 
     /// How much disk space to keep allocated after a run has shrunk the file to `size`.
@@ -229,8 +233,8 @@ impl AutoDefrag {
         self.largest_size = 0;
     }
 
-    pub fn reclaimed(&mut self, now: Duration, result: &backend::Reclaimed) -> Step {
-        let Some(run) = &mut self.run else { return Step::Idle };
+    pub fn reclaimed(&mut self, now: Duration, result: &backend::Reclaimed) -> DefragStep {
+        let Some(run) = &mut self.run else { return DefragStep::Idle };
         run.freed_bytes += result.truncated;
         if !result.done {
             // After each wait for a reader, some steps may only examine pages.
@@ -238,14 +242,14 @@ impl AutoDefrag {
                 run.backoff = POLL_INTERVAL;
             }
             self.due_at = now;
-            return Step::Idle;
+            return DefragStep::Idle;
         }
         if result.held {
             self.due_at = now + run.backoff;
             run.backoff = (run.backoff * 2).min(MAX_BACKOFF);
-            return Step::Idle;
+            return DefragStep::Idle;
         }
-        let finished = Step::Finished {
+        let finished = DefragStep::Finished {
             freed_bytes: run.freed_bytes,
             took: now - run.started,
         };
@@ -290,12 +294,12 @@ mod tests {
     }
 
     fn reclaims(defrag: &mut AutoDefrag, now: Duration, free: u64, is_near_quota: bool) -> bool {
-        let trigger = Trigger {
+        let trigger = DefragTrigger {
             finished_compaction: Some(7),
             is_near_quota,
         };
-        assert_eq!(defrag.poll(now, trigger, false), Step::Measure);
-        defrag.measured((50 + free) * MB, free * MB) == Step::Reclaim
+        assert_eq!(defrag.poll(now, trigger, false), DefragStep::Measure);
+        defrag.measured((50 + free) * MB, free * MB) == DefragStep::Reclaim
     }
 
     #[test]
@@ -336,7 +340,7 @@ mod tests {
     #[test]
     fn a_run_ends_when_writes_need_the_space_unless_the_quota_is_near() {
         let (mut defrag, mut now) = after_cycles(&[0]);
-        let trigger = |is_near_quota| Trigger {
+        let trigger = |is_near_quota| DefragTrigger {
             finished_compaction: Some(1),
             is_near_quota,
         };
@@ -373,7 +377,7 @@ mod tests {
 
     #[test]
     fn steps_wait_for_their_pause_and_a_run_is_not_repeated() {
-        let trigger = Trigger {
+        let trigger = DefragTrigger {
             finished_compaction: Some(7),
             is_near_quota: false,
         };
@@ -385,15 +389,18 @@ mod tests {
         };
         let ms = Duration::from_millis;
         let mut defrag = AutoDefrag::new(MB);
-        assert_eq!(defrag.poll(ms(0), trigger, true), Step::Idle, "a compaction is in progress");
-        assert_eq!(defrag.poll(ms(1000), trigger, false), Step::Measure);
-        assert_eq!(defrag.measured(100 * MB, 90 * MB), Step::Reclaim);
-        assert_eq!(defrag.reclaimed(ms(1020), &result(false)), Step::Idle);
+        assert_eq!(defrag.poll(ms(0), trigger, true), DefragStep::Idle, "a compaction is in progress");
+        assert_eq!(defrag.poll(ms(1000), trigger, false), DefragStep::Measure);
+        assert_eq!(defrag.measured(100 * MB, 90 * MB), DefragStep::Reclaim);
+        assert_eq!(defrag.reclaimed(ms(1020), &result(false)), DefragStep::Idle);
         defrag.pause_until(ms(1200));
-        assert_eq!(defrag.poll(ms(1199), trigger, false), Step::Idle);
-        assert_eq!(defrag.poll(ms(1200), trigger, false), Step::Reclaim);
+        assert_eq!(defrag.poll(ms(1199), trigger, false), DefragStep::Idle);
+        assert_eq!(defrag.poll(ms(1200), trigger, false), DefragStep::Reclaim);
         let (freed_bytes, took) = (2 * MB, ms(220));
-        assert_eq!(defrag.reclaimed(ms(1220), &result(true)), Step::Finished { freed_bytes, took });
-        assert_eq!(defrag.poll(ms(9000), trigger, false), Step::Idle);
+        assert_eq!(
+            defrag.reclaimed(ms(1220), &result(true)),
+            DefragStep::Finished { freed_bytes, took }
+        );
+        assert_eq!(defrag.poll(ms(9000), trigger, false), DefragStep::Idle);
     }
 }

@@ -1,8 +1,8 @@
 //! The policies of background maintenance: when to compact, to defragment, and to raise a corruption alarm.
 
-pub mod budget;
-pub mod commits;
-pub mod compaction;
-pub mod corruption;
-pub mod defrag;
-pub mod pacing;
+pub(crate) mod budget;
+pub(crate) mod commits;
+pub(crate) mod compaction;
+pub(crate) mod corruption;
+pub(crate) mod defrag;
+pub(crate) mod pacing;

@@ -24,12 +24,12 @@ pub fn is_commit_full(pending_bytes: usize, unfinished_compactions: usize) -> bo
 }
 
 /// A database can grow by twice the size of its entries, because a page can be half empty.
-pub fn is_near(quota: Quota, database_bytes: u64) -> bool {
+pub fn is_near_quota(quota: Quota, database_bytes: u64) -> bool {
     !quota.has_room(database_bytes + 2 * MAX_APPLYING_BYTES)
 }
 
 /// Splits a batch, so that a compaction within it starts before the rest is applied.
-pub fn parts(entries: Vec<Committed>) -> Vec<Vec<Committed>> {
+pub fn paced_parts(entries: Vec<Committed>) -> Vec<Vec<Committed>> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for entry in entries {
         if bytes >= PART_BYTES {

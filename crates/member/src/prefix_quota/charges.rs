@@ -6,11 +6,10 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use api::quotas::{KEY, Settings};
 use api::{Code, Status};
-use mvcc::index::KeyRange;
-use mvcc::{MvccError, Store};
+use mvcc::{KeyRange, MvccError, Store};
 use smallvec::SmallVec;
 
-use super::{Resource, Table, share};
+use super::{QuotaTable, Resource, share};
 use crate::request::{Operation, Request};
 
 /// Negative if the request frees room.
@@ -23,7 +22,7 @@ pub(super) struct Charge {
 }
 
 impl Charge {
-    pub fn of(self, resource: Resource) -> u64 {
+    pub(crate) fn of(self, resource: Resource) -> u64 {
         let change = match resource {
             Resource::Bytes => self.bytes,
             Resource::Keys => self.keys,
@@ -63,7 +62,7 @@ impl Charges {
     }
 
     /// An upper bound: the puts of all branches.
-    pub fn estimate(table: &Table, store: &Store, members: u64, request: &Request) -> Charges {
+    pub(crate) fn estimate(table: &QuotaTable, store: &Store, members: u64, request: &Request) -> Charges {
         let mut charges = Charges::default();
         request.each_operation(&mut |operation| {
             let Operation::Put(put) = operation else { return };
@@ -85,7 +84,7 @@ impl Charges {
     }
 
     /// The net change that the request would make to the store as it is now.
-    pub fn exact(table: &Table, store: &Store, request: &Request) -> Result<Charges, MvccError> {
+    pub(crate) fn exact(table: &QuotaTable, store: &Store, request: &Request) -> Result<Charges, MvccError> {
         let mut operations = Vec::new();
         match request {
             Request::Txn(txn) => operations.extend(store.plan(txn)?.into_iter().filter_map(Operation::of)),
@@ -112,7 +111,7 @@ impl Charges {
     }
 
     /// The deletes of a transaction may overlap each other, but none of its puts.
-    fn credit(&mut self, table: &Table, store: &Store, deletes: &[&DeleteRangeRequest]) {
+    fn credit(&mut self, table: &QuotaTable, store: &Store, deletes: &[&DeleteRangeRequest]) {
         let mut seen = BTreeSet::new();
         for delete in deletes {
             store.sizes(KeyRange::of(&delete.key, &delete.range_end), &mut |key, size| {
@@ -133,7 +132,7 @@ impl Charges {
 }
 
 /// Whether this member's reservations stay within half of its share, so that overestimates leave room for real writes.
-fn is_far_from_limits(table: &Table, quota: usize, charge: Charge, members: u64) -> bool {
+fn is_far_from_limits(table: &QuotaTable, quota: usize, charge: Charge, members: u64) -> bool {
     let account = &table.accounts[quota];
     let flight = account.flight.lock();
     !flight.has_waiters()

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::{Resource, Table};
+use super::{QuotaTable, Resource};
 
 /// A write that adds more than this, per [`Resource`], is large.
 const SMALL: [u64; 2] = [16 << 10, 8];
@@ -45,7 +45,7 @@ pub struct Ticket {
     wake: Wake,
     /// It has waited for half of its time, and now goes before later writes of any size.
     pub is_overdue: bool,
-    queued_in: SmallVec<[(Arc<Table>, usize); 1]>,
+    queued_in: SmallVec<[(Arc<QuotaTable>, usize); 1]>,
 }
 
 fn lane(amounts: [u64; 2]) -> usize {
@@ -53,15 +53,15 @@ fn lane(amounts: [u64; 2]) -> usize {
 }
 
 impl Flight {
-    pub fn reserved(&self, resource: Resource) -> u64 {
+    pub(crate) fn reserved(&self, resource: Resource) -> u64 {
         self.reserved[0][resource as usize] + self.reserved[1][resource as usize]
     }
 
-    pub fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.iter().any(|lane| !lane.is_empty())
     }
 
-    pub fn admits(&self, demands: [Demand; 2], members: u64, ticket: Option<&Ticket>) -> bool {
+    pub(crate) fn admits(&self, demands: [Demand; 2], members: u64, ticket: Option<&Ticket>) -> bool {
         let own = lane(demands.map(|demand| demand.requested));
         let number = ticket.map_or(u64::MAX, |ticket| ticket.number);
         let earlier = |lane: usize| self.waiting[lane].range(..number).next().map(|(_, waiter)| waiter);
@@ -78,19 +78,19 @@ impl Flight {
         })
     }
 
-    pub fn reserve(&mut self, amounts: [u64; 2]) {
+    pub(crate) fn reserve(&mut self, amounts: [u64; 2]) {
         let reserved = self.reserved[lane(amounts)].iter_mut().zip(amounts);
         reserved.for_each(|(reserved, amount)| *reserved += amount);
     }
 
-    pub fn release(&mut self, amounts: [u64; 2]) {
+    pub(crate) fn release(&mut self, amounts: [u64; 2]) {
         let reserved = self.reserved[lane(amounts)].iter_mut().zip(amounts);
         reserved.for_each(|(reserved, amount)| *reserved -= amount);
         self.wake_first();
     }
 
     /// `account` identifies the quota that this flight belongs to.
-    pub fn enqueue(&mut self, amounts: [u64; 2], ticket: &mut Ticket, account: (&Arc<Table>, usize)) {
+    pub(crate) fn enqueue(&mut self, amounts: [u64; 2], ticket: &mut Ticket, account: (&Arc<QuotaTable>, usize)) {
         let waiter = Waiter {
             wake: ticket.wake.clone(),
             is_overdue: ticket.is_overdue,

@@ -33,7 +33,7 @@ use charges::{Charge, Charges};
 pub use charges::{check_settings, reaches_settings};
 use flight::Demand;
 pub use flight::Ticket;
-pub use table::{Table, Usage};
+pub use table::{QuotaTable, Usage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
@@ -53,19 +53,19 @@ pub struct Excess {
     pub requested: u64,
 }
 
-pub enum Verdict {
+pub enum QuotaVerdict {
     /// Submit the write, and keep the reservation until it has a result. The list is of quotas that only warn.
     Admit(Reservation, Vec<Excess>),
     /// Writes in flight may need the room. Check again with a [`Ticket`], and then whenever that is woken.
     Wait,
-    /// Wait for a read index, then check with [`View::Confirmed`].
+    /// Wait for a read index, then check with [`QuotaView::Confirmed`].
     Confirm,
     Reject(Excess),
 }
 
 /// What is known about the store that a check reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum View {
+pub enum QuotaView {
     /// It may be stale. The check takes constant time per put.
     Local,
     /// It has every write that completed before this request arrived. The check may read a transaction's ranges.
@@ -76,7 +76,7 @@ pub enum View {
 #[derive(Debug, Default)]
 pub struct Reservation {
     /// `None` if nothing is reserved.
-    table: Option<Arc<Table>>,
+    table: Option<Arc<QuotaTable>>,
     /// Per quota and [`Resource`].
     amounts: SmallVec<[(usize, [u64; 2]); 1]>,
 }
@@ -100,20 +100,20 @@ pub struct PrefixQuotas {
 struct Inner {
     /// Spares clusters without quotas the lock.
     has_quotas: AtomicBool,
-    table: RwLock<Arc<Table>>,
+    table: RwLock<Arc<QuotaTable>>,
     tickets: AtomicU64,
     has_abandoned: AtomicBool,
     abandoned: Mutex<VecDeque<(Duration, Reservation)>>,
 }
 
 impl PrefixQuotas {
-    pub fn table(&self) -> Arc<Table> {
+    pub fn table(&self) -> Arc<QuotaTable> {
         self.inner.table.read().clone()
     }
 
     /// Reads the settings key, which has just changed or comes with a database. The writer must be between batches.
-    pub fn load(&self, writer: &mut mvcc::Writer, has_changed: bool) {
-        let table = Table::load(writer, &self.table(), has_changed);
+    pub(crate) fn load(&self, writer: &mut mvcc::Writer, has_changed: bool) {
+        let table = QuotaTable::load(writer, &self.table(), has_changed);
         let has_quotas = table.quotas().len() > 0;
         *self.inner.table.write() = Arc::new(table);
         self.inner.has_quotas.store(has_quotas, Release);
@@ -149,24 +149,24 @@ impl PrefixQuotas {
     }
 
     /// The verdict on a write. With a ticket, a write that has to wait keeps its place before later ones.
-    pub fn verdict(
+    pub(crate) fn verdict(
         &self,
         store: &mvcc::Store,
         cluster: &Cluster,
         request: &Request,
-        view: View,
+        view: QuotaView,
         mut ticket: Option<&mut Ticket>,
         now: impl FnOnce() -> Duration,
-    ) -> Result<Verdict, MvccError> {
+    ) -> Result<QuotaVerdict, MvccError> {
         if self.inner.has_abandoned.load(Ordering::Acquire) {
             self.release_abandoned(now());
         }
         if !self.inner.has_quotas.load(Ordering::Acquire) {
-            return Ok(Verdict::Admit(Reservation::default(), Vec::new()));
+            return Ok(QuotaVerdict::Admit(Reservation::default(), Vec::new()));
         }
         let members = cluster.read(|state| state.members.len()).max(1) as u64;
         let verdict = decide(&self.table(), store, members, request, view, ticket.as_deref_mut())?;
-        if let Some(ticket) = ticket.filter(|_| !matches!(verdict, Verdict::Wait)) {
+        if let Some(ticket) = ticket.filter(|_| !matches!(verdict, QuotaVerdict::Wait)) {
             ticket.leave();
         }
         Ok(verdict)
@@ -174,16 +174,16 @@ impl PrefixQuotas {
 }
 
 fn decide(
-    table: &Arc<Table>,
+    table: &Arc<QuotaTable>,
     store: &mvcc::Store,
     members: u64,
     request: &Request,
-    view: View,
+    view: QuotaView,
     mut ticket: Option<&mut Ticket>,
-) -> Result<Verdict, MvccError> {
+) -> Result<QuotaVerdict, MvccError> {
     let charges = match view {
-        View::Local => Charges::estimate(table, store, members, request),
-        View::Confirmed => Charges::exact(table, store, request)?,
+        QuotaView::Local => Charges::estimate(table, store, members, request),
+        QuotaView::Confirmed => Charges::exact(table, store, request)?,
     };
     let (mut warnings, mut must_wait) = (Vec::new(), false);
     // All stay locked until the verdict, so that a write that has to wait reserves nothing. Their order is fixed.
@@ -203,12 +203,12 @@ fn decide(
             }
             (Ok(_), _) => {}
             (Err(excess), None) => warnings.push(excess),
-            (Err(_), _) if view == View::Local => return Ok(Verdict::Confirm),
-            (Err(excess), _) => return Ok(Verdict::Reject(excess)),
+            (Err(_), _) if view == QuotaView::Local => return Ok(QuotaVerdict::Confirm),
+            (Err(excess), _) => return Ok(QuotaVerdict::Reject(excess)),
         }
     }
     if must_wait {
-        return Ok(Verdict::Wait);
+        return Ok(QuotaVerdict::Wait);
     }
     let mut reservation = Reservation::default();
     for (quota, charge, amounts, mut flight) in flights {
@@ -217,7 +217,7 @@ fn decide(
         reservation.table.get_or_insert_with(|| table.clone());
         reservation.amounts.push((quota, amounts));
     }
-    Ok(Verdict::Admit(reservation, warnings))
+    Ok(QuotaVerdict::Admit(reservation, warnings))
 }
 
 /// How much a member may have in flight. Others can fill the room meanwhile, so all shares together are also capped at 4%
@@ -232,7 +232,13 @@ fn share(resource: Resource, limit: u64, room: u64, members: u64) -> u64 {
 }
 
 /// What a write needs of each limit of a quota, if it fits.
-fn demands(table: &Table, quota: usize, charge: Charge, members: u64, view: View) -> Result<[Demand; 2], Excess> {
+fn demands(
+    table: &QuotaTable,
+    quota: usize,
+    charge: Charge,
+    members: u64,
+    view: QuotaView,
+) -> Result<[Demand; 2], Excess> {
     let account = &table.accounts[quota];
     let mut demands = [Demand::default(); 2];
     for resource in [Resource::Keys, Resource::Bytes] {

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use api::pb::etcdserverpb::RangeRequest;
 use api::quotas::{KEY, Limits, Settings};
-use mvcc::usage::Meters;
+use mvcc::Meters;
 use parking_lot::Mutex;
 
 use super::charges::Charge;
 use super::flight::Flight;
-use super::{Resource, View};
+use super::{QuotaView, Resource};
 
 /// Marking a Kubernetes object for deletion adds less than this.
 const SMALL_GROWTH_BYTES: u64 = 256;
@@ -42,7 +42,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub fn limit(&self, resource: Resource) -> Option<u64> {
+    pub(crate) fn limit(&self, resource: Resource) -> Option<u64> {
         match resource {
             Resource::Bytes => self.limits.bytes,
             Resource::Keys => self.limits.keys,
@@ -50,7 +50,7 @@ impl Account {
     }
 
     /// The usage up to which a write of this kind is accepted.
-    pub fn ceiling(&self, resource: Resource, charge: Charge, used: u64, view: View) -> u64 {
+    pub(crate) fn ceiling(&self, resource: Resource, charge: Charge, used: u64, view: QuotaView) -> u64 {
         let limit = self.limit(resource).unwrap_or(u64::MAX);
         if resource == Resource::Keys {
             return limit;
@@ -59,7 +59,7 @@ impl Account {
         // Only an exact charge counts against an allowance.
         let has_allowance = || {
             let spent = || self.allowances.lock().get(&charge.key_hash).copied().unwrap_or(0);
-            self.limits.warn || view == View::Confirmed && spent() + requested <= ALLOWANCE_BYTES
+            self.limits.warn || view == QuotaView::Confirmed && spent() + requested <= ALLOWANCE_BYTES
         };
         match requested {
             _ if charge.of(Resource::Keys) > 0 => limit,
@@ -79,7 +79,7 @@ impl Account {
     }
 
     /// Takes an admitted write out of its key's allowance. A write that needs none renews them all.
-    pub fn note_growth(&self, charge: Charge, used: u64) {
+    pub(crate) fn note_growth(&self, charge: Charge, used: u64) {
         let Some(limit) = self.limits.bytes else { return };
         let (mut allowances, requested) = (self.allowances.lock(), charge.of(Resource::Bytes));
         if used + requested <= with_update_headroom(self.base(limit, used)) {
@@ -91,7 +91,7 @@ impl Account {
 }
 
 #[derive(Debug, Default)]
-pub struct Table {
+pub struct QuotaTable {
     /// The settings key's `mod_revision`; 0 if it does not exist.
     pub revision: i64,
     /// Why the settings are unreadable. No quota applies then.
@@ -110,8 +110,8 @@ pub struct Usage<'t> {
     pub keys: u64,
 }
 
-impl Table {
-    pub(super) fn load(writer: &mut mvcc::Writer, previous: &Table, has_changed: bool) -> Table {
+impl QuotaTable {
+    pub(super) fn load(writer: &mut mvcc::Writer, previous: &QuotaTable, has_changed: bool) -> QuotaTable {
         let request = RangeRequest {
             key: KEY.into(),
             ..RangeRequest::default()
@@ -137,7 +137,7 @@ impl Table {
             let found = if has_changed || is_beyond_headroom { meters.bytes(n) } else { 0 };
             accounts[n].lowest_bytes = lowest.unwrap_or(found).into();
         }
-        Table {
+        QuotaTable {
             revision: writer.store().mod_revision(KEY.as_bytes()),
             error,
             lease,

@@ -90,17 +90,17 @@ impl Member {
     }
 
     /// As the server checks it, in a cluster of this size.
-    fn check(&self, request: &Request, members: u64) -> Verdict {
+    fn check(&self, request: &Request, members: u64) -> QuotaVerdict {
         let check = |view| decide(&self.quotas.table(), self.writer.store(), members, request, view, None).unwrap();
-        match check(View::Local) {
-            Verdict::Confirm => check(View::Confirmed),
+        match check(QuotaView::Local) {
+            QuotaVerdict::Confirm => check(QuotaView::Confirmed),
             verdict => verdict,
         }
     }
 
     /// Returns whether the write was accepted.
     fn write(&mut self, request: Request) -> bool {
-        let is_admitted = matches!(self.check(&request, 3), Verdict::Admit(..));
+        let is_admitted = matches!(self.check(&request, 3), QuotaVerdict::Admit(..));
         if is_admitted {
             self.apply(&request);
         }
@@ -160,8 +160,8 @@ fn a_large_write_passes_small_ones_in_flight_and_small_ones_pass_large_ones() {
     member.set(&[("k", Some(20_000_000), None)]);
     let check = |key, bytes| member.check(&Request::Put(put(key, bytes)), 3);
     let in_flight = [check("k1", 10), check("k2", 400_000), check("k3", 10)];
-    assert!(in_flight.iter().all(|verdict| matches!(verdict, Verdict::Admit(..))));
-    assert!(matches!(check("k4", 400_000), Verdict::Wait));
+    assert!(in_flight.iter().all(|verdict| matches!(verdict, QuotaVerdict::Admit(..))));
+    assert!(matches!(check("k4", 400_000), QuotaVerdict::Wait));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn waiting_writes_go_in_order_and_an_overdue_one_goes_before_all() {
     member.set(&[("k", Some(1_000_000), None)]);
     let (table, store) = (member.quotas.table(), member.writer.store());
     let check = |bytes, ticket: Option<&mut Ticket>| {
-        decide(&table, store, 3, &Request::Put(put("k", bytes)), View::Local, ticket).unwrap()
+        decide(&table, store, 3, &Request::Put(put("k", bytes)), QuotaView::Local, ticket).unwrap()
     };
     let woken = Arc::new(Mutex::new(Vec::new()));
     let [mut first, mut second] = [1, 2].map(|n| {
@@ -178,16 +178,16 @@ fn waiting_writes_go_in_order_and_an_overdue_one_goes_before_all() {
         member.quotas.ticket(move || woken.lock().push(n))
     });
     let large = check(300_000, None);
-    assert!(matches!(check(100_000, Some(&mut second)), Verdict::Wait));
-    assert!(matches!(check(999_990, Some(&mut first)), Verdict::Wait));
+    assert!(matches!(check(100_000, Some(&mut second)), QuotaVerdict::Wait));
+    assert!(matches!(check(999_990, Some(&mut first)), QuotaVerdict::Wait));
     let small = check(100, None);
     drop(large);
     assert_eq!(*woken.lock(), [1]);
-    assert!(matches!(check(100_000, Some(&mut second)), Verdict::Wait));
+    assert!(matches!(check(100_000, Some(&mut second)), QuotaVerdict::Wait));
     first.is_overdue = true;
-    assert!(matches!(check(999_990, Some(&mut first)), Verdict::Wait), "both do not fit");
-    assert!(matches!((check(100, None), small), (Verdict::Wait, Verdict::Admit(..))));
-    assert!(matches!(check(999_990, Some(&mut first)), Verdict::Admit(..)));
+    assert!(matches!(check(999_990, Some(&mut first)), QuotaVerdict::Wait), "both do not fit");
+    assert!(matches!((check(100, None), small), (QuotaVerdict::Wait, QuotaVerdict::Admit(..))));
+    assert!(matches!(check(999_990, Some(&mut first)), QuotaVerdict::Admit(..)));
     drop(first);
     assert_eq!(woken.lock().last(), Some(&2));
 }
@@ -224,19 +224,20 @@ fn writes_in_flight_delay_others_beyond_the_members_share() {
     member.set(&[("k", None, Some(31))]);
     assert!(member.put("k", 0));
     let create = |n| member.check(&Request::Put(put(&format!("k{n}"), 0)), 3);
-    let mut in_flight: Vec<Verdict> = (0..).map(create).take_while(|v| matches!(v, Verdict::Admit(..))).collect();
+    let mut in_flight: Vec<QuotaVerdict> =
+        (0..).map(create).take_while(|v| matches!(v, QuotaVerdict::Admit(..))).collect();
     assert_eq!(in_flight.len(), 10);
-    assert!(matches!(create(10), Verdict::Wait));
-    assert!(matches!(member.check(&Request::Put(put("k", 5)), 3), Verdict::Admit(..)));
+    assert!(matches!(create(10), QuotaVerdict::Wait));
+    assert!(matches!(member.check(&Request::Put(put("k", 5)), 3), QuotaVerdict::Admit(..)));
 
-    let Some(Verdict::Admit(reservation, _)) = in_flight.pop() else {
+    let Some(QuotaVerdict::Admit(reservation, _)) = in_flight.pop() else {
         panic!()
     };
     member.quotas.abandon(reservation, Duration::from_secs(1));
     member.quotas.release_abandoned(Duration::from_millis(999));
-    assert!(matches!(create(10), Verdict::Wait));
+    assert!(matches!(create(10), QuotaVerdict::Wait));
     member.quotas.release_abandoned(Duration::from_secs(1));
-    assert!(matches!(create(10), Verdict::Admit(..)));
+    assert!(matches!(create(10), QuotaVerdict::Admit(..)));
 }
 
 #[test]
@@ -244,7 +245,7 @@ fn three_members_together_have_at_most_4_percent_in_flight() {
     let mut member = Member::new();
     member.set(&[("k", Some(100_000_000), None)]);
     let create = |n| member.check(&Request::Put(put(&format!("k{n:03}"), 99_996)), 3);
-    let in_flight: Vec<Verdict> = (0..).map(create).take_while(|v| matches!(v, Verdict::Admit(..))).collect();
+    let in_flight: Vec<QuotaVerdict> = (0..).map(create).take_while(|v| matches!(v, QuotaVerdict::Admit(..))).collect();
     assert_eq!(in_flight.len(), 13);
 }
 
@@ -253,7 +254,7 @@ fn a_warning_quota_and_unreadable_settings_reject_nothing() {
     let mut member = Member::new();
     member.store_settings(br#"{"version":1,"quotas":[{"prefix":"k","keys":1,"warn":true}]}"#.to_vec());
     assert!(member.put("k1", 0));
-    let Verdict::Admit(_, warnings) = member.check(&Request::Put(put("k2", 0)), 1) else {
+    let QuotaVerdict::Admit(_, warnings) = member.check(&Request::Put(put("k2", 0)), 1) else {
         panic!()
     };
     assert_eq!((warnings[0].resource, warnings[0].limit, warnings[0].used), (Resource::Keys, 1, 1));

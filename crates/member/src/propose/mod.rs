@@ -8,6 +8,7 @@ mod wrap;
 
 pub use ids::RequestIds;
 pub use waiters::Waiters;
-pub use wrap::{wrap, wrapped_len};
+pub use wrap::wrap_request;
+pub(crate) use wrap::wrapped_len;
 
-pub use crate::request::Body;
+pub(crate) use crate::request::Body;

@@ -41,7 +41,7 @@ impl<W> Default for Waiters<W> {
 }
 
 impl<W> Waiters<W> {
-    pub fn new() -> Waiters<W> {
+    pub(crate) fn new() -> Waiters<W> {
         Waiters {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
         }
@@ -65,7 +65,8 @@ impl<W> Waiters<W> {
         self.shard(id).lock().remove(&id)
     }
 
-    pub fn is_registered(&self, id: u64) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_registered(&self, id: u64) -> bool {
         self.shard(id).lock().contains_key(&id)
     }
 
@@ -73,7 +74,8 @@ impl<W> Waiters<W> {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 

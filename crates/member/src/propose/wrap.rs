@@ -9,7 +9,7 @@ use crate::request::{Body, HEADER_TAG};
 
 /// Builds an entry's data from a header (the request ID and, with auth, the user) and `raw`, the request in its
 /// canonical encoding. The fields are in the order of their numbers, as etcd writes them.
-pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
+pub fn wrap_request(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
     let tag = body as u32;
     let header_len = header.encoded_len();
     let capacity = wrapped_len(header, body, raw.len());
@@ -25,8 +25,8 @@ pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The length of [`wrap`]'s result for a request of `len` bytes.
-pub fn wrapped_len(header: &RequestHeader, body: Body, len: usize) -> usize {
+/// The length of [`wrap_request`]'s result for a request of `len` bytes.
+pub(crate) fn wrapped_len(header: &RequestHeader, body: Body, len: usize) -> usize {
     let field = |tag, len: usize| key_len(tag) + encoded_len_varint(len as u64) + len;
     field(body as u32, len) + field(HEADER_TAG, header.encoded_len())
 }
@@ -66,13 +66,16 @@ mod tests {
             put: Some(put.clone()),
             ..InternalRaftRequest::default()
         };
-        assert_eq!(wrap(&header, Body::Put, &put.encode_to_vec()), full.encode_to_vec());
+        assert_eq!(wrap_request(&header, Body::Put, &put.encode_to_vec()), full.encode_to_vec());
         let set = ClusterVersionSetRequest { ver: "3.7.0".into() };
         let full = InternalRaftRequest {
             header: Some(header.clone()),
             cluster_version_set: Some(set.clone()),
             ..InternalRaftRequest::default()
         };
-        assert_eq!(wrap(&header, Body::ClusterVersionSet, &set.encode_to_vec()), full.encode_to_vec());
+        assert_eq!(
+            wrap_request(&header, Body::ClusterVersionSet, &set.encode_to_vec()),
+            full.encode_to_vec()
+        );
     }
 }

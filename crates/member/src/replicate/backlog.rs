@@ -8,8 +8,8 @@ use api::pb::raftpb::{Entry, EntryType};
 
 use super::ProposalId;
 use crate::admission::{Window, cost, is_exempt};
+use crate::progress::Progress;
 use crate::request::{Summary, summarize};
-use crate::stats::Progress;
 
 #[derive(Debug)]
 struct Unapplied {
@@ -37,22 +37,22 @@ pub(super) fn summary_of(entry: &Entry) -> Summary {
 }
 
 impl Backlog {
-    pub fn new(progress: Arc<Progress>) -> Backlog {
+    pub(crate) fn new(progress: Arc<Progress>) -> Backlog {
         Backlog {
             progress,
             ..Backlog::default()
         }
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub fn changes_rules(&self) -> bool {
+    pub(crate) fn changes_rules(&self) -> bool {
         self.rule_changes > 0
     }
 
-    pub fn append(&mut self, entries: &[Entry]) {
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         self.truncate(first.index());
         for entry in entries {
@@ -75,7 +75,7 @@ impl Backlog {
     }
 
     /// Drops the entries from this index on: a new leader or a snapshot replaces them.
-    pub fn truncate(&mut self, from: u64) {
+    pub(crate) fn truncate(&mut self, from: u64) {
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.index >= from) {
             self.forget(&entry);
             self.window.release(ProposalId(entry.summary.id));
@@ -83,12 +83,12 @@ impl Backlog {
     }
 
     /// The request IDs and terms of the entries up to this index.
-    pub fn up_to(&self, index: u64) -> impl Iterator<Item = (ProposalId, u64)> {
+    pub(crate) fn up_to(&self, index: u64) -> impl Iterator<Item = (ProposalId, u64)> {
         let entries = self.entries.iter().take_while(move |entry| entry.index <= index);
         entries.map(|entry| (ProposalId(entry.summary.id), entry.term))
     }
 
-    pub fn applied(&mut self, index: u64, now: Duration) {
+    pub(crate) fn applied(&mut self, index: u64, now: Duration) {
         let applied = self.entries.iter().take_while(|entry| entry.index <= index);
         let writes = applied.filter(|entry| entry.summary.body.is_some_and(|body| !is_exempt(body, entry.cost)));
         self.window

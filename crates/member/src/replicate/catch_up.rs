@@ -66,7 +66,7 @@ struct Scan {
 }
 
 impl CatchUp {
-    pub fn disabled(logger: Arc<dyn Logger>) -> CatchUp {
+    pub(crate) fn disabled(logger: Arc<dyn Logger>) -> CatchUp {
         CatchUp {
             is_enabled: false,
             keeps_wal: false,
@@ -78,16 +78,16 @@ impl CatchUp {
         }
     }
 
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    pub fn awaits(&self, read: WalRead) -> bool {
+    pub(crate) fn awaits(&self, read: WalRead) -> bool {
         self.scan.as_ref().is_some_and(|scan| scan.read == read)
     }
 
     /// Entries that the Raft log includes could not be read. Another scan would only include them again.
-    pub fn load_failed(&mut self, read: WalRead) {
+    pub(crate) fn load_failed(&mut self, read: WalRead) {
         if self.is_enabled {
             self.fail(read.peer.0, read.from, NOT_IN_WAL);
         }
@@ -152,7 +152,7 @@ impl Replicator {
     }
 
     fn may_exceed_quota(&self, previous: u64) -> bool {
-        let (extent, Some(quota)) = (self.progress.wal_extent.lock(), self.catch_up.quota) else {
+        let (extent, Some(quota)) = (self.progress.wal.extent.lock(), self.catch_up.quota) else {
             return false;
         };
         let is_far = previous.saturating_add(self.retention.catch_up_entries) < self.applied;
@@ -177,10 +177,10 @@ impl Replicator {
     /// The first entry that an [`Effect::Purge`] must spare. The WAL is kept for a member until that has missed as much
     /// as the database holds, and only while the disk has room.
     pub fn wal_needed_from(&self) -> Option<u64> {
-        if !self.catch_up.keeps_wal || self.progress.is_wal_disk_short() {
+        if !self.catch_up.keeps_wal || self.is_wal_disk_short() {
             return None;
         }
-        let extent = self.progress.wal_extent.lock();
+        let extent = self.progress.wal.extent.lock();
         let is_affordable = |index: &u64| extent.gap(*index).is_some_and(|gap| gap.at_least <= extent.database_bytes);
         let peers = self.node.progress().filter(|(peer, _)| *peer != self.member.0);
         let needed = peers.filter_map(|(_, progress)| match progress.matched {
@@ -235,7 +235,7 @@ impl Replicator {
         if self.may_exceed_quota(previous) {
             return Err(BEYOND_QUOTA);
         }
-        let extent = self.progress.wal_extent.lock();
+        let extent = self.progress.wal.extent.lock();
         let gap = extent.gap(previous).ok_or(NOT_IN_WAL)?;
         let limit = extent.database_bytes.saturating_mul(MAX_GAP_FACTOR);
         if gap.at_least > limit {

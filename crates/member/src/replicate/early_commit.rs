@@ -13,8 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use api::pb::raftpb::{Message, MessageType};
-use raft::Role;
-use raft::progress::ProgressState;
+use raft::{ProgressState, Role};
 
 use super::entries::Position;
 use super::{Effects, Replicator};
@@ -53,17 +52,17 @@ struct WaitingRequest {
 }
 
 impl EarlyCommit {
-    pub fn role_changed(&mut self) {
+    pub(crate) fn role_changed(&mut self) {
         self.leading = Leading::default();
     }
 
     /// Entries up to this index may have been acknowledged to clients, although this leader has not committed them.
-    pub fn announced(&self) -> u64 {
+    pub(crate) fn announced(&self) -> u64 {
         self.leading.announced
     }
 
     /// Takes each message from a peer in this member's term, before Raft does.
-    pub fn note(&mut self, message: &Message) {
+    pub(crate) fn note(&mut self, message: &Message) {
         let leading = &mut self.leading;
         match message.r#type() {
             MessageType::MsgAppResp => leading.is_acknowledged = !message.reject(),
@@ -81,7 +80,7 @@ impl EarlyCommit {
 
     /// Whether an append only tells a follower a commit index that it reaches alone. Raft sends the empty appends that
     /// reveal lost ones after heartbeats and rejections, so those stay.
-    pub fn is_redundant(&self, message: &Message) -> bool {
+    pub(crate) fn is_redundant(&self, message: &Message) -> bool {
         let was_told = || {
             self.leading
                 .followers
@@ -94,7 +93,7 @@ impl EarlyCommit {
             && was_told()
     }
 
-    pub fn declare_support(&self, message: &mut Message, member: u64) {
+    pub(crate) fn declare_support(&self, message: &mut Message, member: u64) {
         // A former leader forwards the requests of other members.
         let is_own = self.is_enabled && message.from() == member;
         if is_own && matches!(message.r#type(), MessageType::MsgHeartbeatResp | MessageType::MsgReadIndex) {

@@ -113,7 +113,7 @@ struct Candidacy {
 }
 
 impl Elections {
-    pub fn new(pre_vote: bool, term: u64) -> Elections {
+    pub(crate) fn new(pre_vote: bool, term: u64) -> Elections {
         Elections {
             pre_vote,
             leader: 0,
@@ -128,7 +128,7 @@ impl Elections {
         }
     }
 
-    pub fn knows(&self, leader: u64, term: u64) -> bool {
+    pub(crate) fn knows(&self, leader: u64, term: u64) -> bool {
         self.leader == leader && self.term == term
     }
 
@@ -137,12 +137,12 @@ impl Elections {
         self.pending.get_or_insert(Pending { cause, since });
     }
 
-    pub fn is_campaigning(&self) -> bool {
+    pub(crate) fn is_campaigning(&self) -> bool {
         self.candidacy.is_some()
     }
 
     /// Records that the leader of this term is alive.
-    pub fn heard(&mut self, term: u64, now: Duration) {
+    pub(crate) fn heard(&mut self, term: u64, now: Duration) {
         self.heard_at = now;
         self.silent_ticks = 0;
         self.candidacy = None;

@@ -6,11 +6,13 @@ use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::Bytes;
 use raft::Role;
-use world::recovery::{RecoveryPath, mark};
+use world::{RecoveryPath, mark};
 
 use super::start::Intervals;
 use super::{Effect, Effects, LogAck, PeerStatus, Replicator};
-use crate::fitness::{DEFAULT_PRIORITY, Delays, Fitness, Observation, Reason, Settings, Transfer, TransferCause};
+use crate::fitness::{
+    DEFAULT_PRIORITY, Delays, Fitness, FitnessSettings, Observation, Reason, Transfer, TransferCause,
+};
 
 /// More than a jumbo frame.
 const LARGE_WRITE_BYTES: u64 = 10_000;
@@ -30,8 +32,8 @@ struct TimedSync {
 }
 
 impl Health {
-    pub fn disabled(member: MemberId, intervals: &Intervals) -> Health {
-        let settings = Settings {
+    pub(crate) fn disabled(member: MemberId, intervals: &Intervals) -> Health {
+        let settings = FitnessSettings {
             steps_aside: false,
             priority: DEFAULT_PRIORITY,
             delays: Delays::DEFAULT,
@@ -50,7 +52,7 @@ impl Health {
 
 impl Replicator {
     /// Makes this member judge its fitness, and exchange reports with its peers. Call it before the first step.
-    pub fn enable_fitness(&mut self, settings: Settings) {
+    pub fn enable_fitness(&mut self, settings: FitnessSettings) {
         // After a restart, the reports need higher sequence numbers than before. Below the member's prefix, a request
         // ID begins with the startup time, so it provides one.
         let sequence = self.ids.next() & (u64::MAX >> 16);
@@ -104,7 +106,7 @@ impl Replicator {
             sync_wait: self.intervals.tick * self.wal_writes.oldest_ticks(),
             forward_wait: forwarded_at.map_or(Duration::ZERO, |at| self.now.saturating_sub(at)),
             has_forwarded_large_write: self.backlog.window.largest_logged > LARGE_WRITE_BYTES,
-            scheduling_delay: self.progress.scheduling_delay(),
+            scheduling_delay: self.progress.condition.scheduling_delay(),
         }
     }
 
@@ -121,15 +123,15 @@ impl Replicator {
         self.backlog.window.largest_logged = 0;
         let fitness = &mut self.health.fitness;
         let actions = fitness.tick(&seen);
-        self.progress.set_fitness(fitness.verdict(), fitness.outlook(&seen));
-        self.progress.set_longest_wait(actions.wait);
+        self.progress.condition.set_fitness(fitness.verdict(), fitness.outlook(&seen));
+        self.progress.condition.set_longest_wait(actions.wait);
         effects.extend(actions.verdict.map(Effect::Verdict));
         effects.extend(actions.report.map(|report| Effect::Report(Box::new(report))));
         if actions.check_paths {
             effects.push(Effect::CheckPaths);
         }
         if seen.members.len() == 1 {
-            self.progress.set_current_at(self.now);
+            self.progress.condition.set_current_at(self.now);
         }
         if actions.probe {
             self.probe();
@@ -175,7 +177,7 @@ impl Replicator {
         // `self.applied` already includes a snapshot that is still being installed.
         let applied = self.progress.applied().0;
         if let Some(at) = self.health.enabled().and_then(|fitness| fitness.applied(applied)) {
-            self.progress.set_current_at(at);
+            self.progress.condition.set_current_at(at);
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::raftpb;
 use api::{MemberId, RaftIndex, Term};
 use raft::{RawNode, Role};
-use world::recovery::{RecoveryPath, mark};
+use world::{RecoveryPath, mark};
 
 use super::backfill::Backfill;
 use super::backlog::Backlog;
@@ -33,8 +33,8 @@ use crate::fitness::{Fitness, TransferCause};
 use crate::limits::{
     MAX_APPLYING_BYTES, MAX_INFLIGHT_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, WRITE_BUDGET_BYTES,
 };
+use crate::progress::Progress;
 use crate::propose::RequestIds;
-use crate::stats::Progress;
 
 /// The state machine that orders proposals through Raft. One thread drives it at a time.
 pub struct Replicator {
@@ -114,8 +114,8 @@ impl Replicator {
         let node = RawNode::new(config, storage).map_err(|error| StartError::Raft(error.to_string()))?;
         progress.set_term(Term(hard_state.term.unwrap_or(0)));
         progress.set_committed(RaftIndex(hard_state.commit.unwrap_or(0)));
-        progress.set_snapshot_index(snapshot_index.0);
-        progress.note_snapshot_recorded(snapshot_index.0);
+        progress.snapshots.set_index(snapshot_index.0);
+        progress.snapshots.note_recorded(snapshot_index.0);
         Ok(Replicator {
             member: start.member,
             node,

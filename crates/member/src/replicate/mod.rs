@@ -27,7 +27,7 @@ mod storage;
 mod strangers;
 mod unproven;
 mod wal_reader;
-pub mod wal_surveyor;
+pub(crate) mod wal_surveyor;
 mod wal_writes;
 
 use std::sync::Arc;
@@ -45,7 +45,8 @@ use crate::admission::Submission;
 pub use crate::entry::{Committed, EntryKind, Proposal, ProposalId};
 use crate::fitness::{Report, Transfer, Verdict};
 use crate::propose::RequestIds;
-pub use crate::replication::{PeerStatus, ReplicationStatus};
+pub(crate) use crate::replication::PeerStatus;
+pub use crate::replication::ReplicationStatus;
 
 /// The driver's token for a waiting linearizable read, or for a batch of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -208,7 +209,7 @@ pub enum Effect {
     Transfer(Transfer),
     /// Step with [`Input::Wake`] after this time. It may replace an earlier request.
     WakeAfter(std::time::Duration),
-    /// Delete old WAL segments and snapshots ([`crate::snapshot::purge`]).
+    /// Delete old WAL segments and snapshots ([`crate::snapshot::purge_old_files`]).
     Purge,
     /// Send these messages to peers. Report a dropped message with `Input::PeerUnreachable`, and return a proposal that
     /// was certainly not sent with `Input::Unsent`.
@@ -235,7 +236,7 @@ impl Effects {
         Effects::default()
     }
 
-    pub fn push(&mut self, effect: Effect) {
+    pub(crate) fn push(&mut self, effect: Effect) {
         self.list.push(effect);
     }
 

@@ -15,11 +15,11 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 
-    pub fn push(&mut self, mut message: Message) {
+    pub(crate) fn push(&mut self, mut message: Message) {
         let size = message.entries.iter().map(|entry| entry.data().len() as u64).sum();
         let last_similar = |messages: &[Message]| {
             messages
@@ -51,7 +51,7 @@ impl Outgoing {
         self.sizes.push(size);
     }
 
-    pub fn take(&mut self) -> Vec<Message> {
+    pub(crate) fn take(&mut self) -> Vec<Message> {
         self.sizes.clear();
         std::mem::take(&mut self.messages)
     }

@@ -110,7 +110,7 @@ impl Replicator {
         self.deferred.extend(proposals.take(room));
         // The excess is dropped. Its clients time out at the member that forwarded it, and retry.
         let lost = entries.len().saturating_sub(room) as u64;
-        self.progress.set_proposals_failed(self.progress.proposals_failed() + lost);
+        self.progress.counters.proposals_failed.add(lost);
     }
 
     pub(super) fn propose_deferred(&mut self, effects: &mut Effects) {
@@ -179,7 +179,7 @@ impl Replicator {
     }
 
     pub(super) fn refuse_one(&mut self, id: ProposalId, refusal: Refusal, effects: &mut Effects) {
-        self.progress.set_proposals_failed(self.progress.proposals_failed() + 1);
+        self.progress.counters.proposals_failed.add(1);
         self.backlog.window.release(id);
         self.attempts.forget(id);
         effects.push(Effect::Refuse(id, refusal));

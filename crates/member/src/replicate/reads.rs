@@ -71,7 +71,7 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub fn push(&mut self, context: ReadContext) {
+    pub(crate) fn push(&mut self, context: ReadContext) {
         if self.in_flight.is_empty() && self.waiting.is_empty() {
             self.ticks = 0;
         }
@@ -79,12 +79,12 @@ impl Reads {
     }
 
     /// Releases this read as soon as leadership is confirmed.
-    pub fn skip_apply(&mut self, context: ReadContext) {
+    pub(crate) fn skip_apply(&mut self, context: ReadContext) {
         self.skipping_apply.insert(context.0);
     }
 
     /// Undoes [`Reads::skip_apply`] for all reads.
-    pub fn require_apply(&mut self) {
+    pub(crate) fn require_apply(&mut self) {
         self.skipping_apply.clear();
     }
 
@@ -100,19 +100,19 @@ impl Reads {
         Some(last.sent_at + (round_trip / READS_PER_ROUND_TRIP).max(READ_PIPELINE_MIN_GAP))
     }
 
-    pub fn is_due(&self, now: Duration) -> bool {
+    pub(crate) fn is_due(&self, now: Duration) -> bool {
         self.due_at().is_some_and(|at| at <= now)
     }
 
     /// The delay until the next request is due, for the caller to set a timer. Each due time is returned only once.
-    pub fn take_wake_delay(&mut self, now: Duration) -> Option<Duration> {
+    pub(crate) fn take_wake_delay(&mut self, now: Duration) -> Option<Duration> {
         self.timer = self.due_at().filter(|at| *at != self.timer)?;
         self.timer.checked_sub(now)
     }
 
     /// Starts a request for all waiting reads. `committed` is this member's commit index. Returns the request's context
     /// for Raft: its ID, big-endian.
-    pub fn start_request(&mut self, id: u64, committed: u64, now: Duration) -> Bytes {
+    pub(crate) fn start_request(&mut self, id: u64, committed: u64, now: Duration) -> Bytes {
         if self.in_flight.is_empty() {
             self.ticks = 0;
         }
@@ -127,20 +127,20 @@ impl Reads {
     }
 
     /// Makes the newest request's reads wait at least for this index.
-    pub fn cover(&mut self, announced: u64) {
+    pub(crate) fn cover(&mut self, announced: u64) {
         if let Some(request) = self.in_flight.back_mut() {
             request.announced = announced;
         }
     }
 
-    pub fn is_in_flight(&self, context: &[u8]) -> bool {
+    pub(crate) fn is_in_flight(&self, context: &[u8]) -> bool {
         self.in_flight.iter().any(|request| request.id.to_be_bytes() == context)
     }
 
     /// Takes the read index from the leader of `term`, for this request and all earlier ones. Ignores a response to an
     /// abandoned request, and one from a leader that has lost committed entries. Returns the reads that need not wait
     /// for the apply.
-    pub fn handle_response(&mut self, context: &[u8], index: u64, term: u64, now: Duration) -> Vec<ReadContext> {
+    pub(crate) fn handle_response(&mut self, context: &[u8], index: u64, term: u64, now: Duration) -> Vec<ReadContext> {
         let is_match = |request: &ReadIndexRequest| request.id.to_be_bytes() == context && request.committed <= index;
         let Some(position) = self.in_flight.iter().position(is_match) else {
             return Vec::new();
@@ -161,21 +161,21 @@ impl Reads {
     /// Takes the reads whose read index the applier has received. `index` and `term` are those of the last entry passed
     /// to the applier. The term check ensures that those entries are the responding leader's. An entry of a later term
     /// follows all that this leader ever committed, and an index that it had only announced may be gone by then.
-    pub fn take_ready(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
+    pub(crate) fn take_ready(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
         let is_reached = move |reads: &mut IndexedReads| (reads.term, reads.index) <= (term, index);
         let release = move |reads: IndexedReads| (reads.index.min(index), reads.contexts);
         std::iter::from_fn(move || self.indexed.pop_front_if(is_reached).map(release))
     }
 
     /// Removes and returns all pending reads, for the caller to reject.
-    pub fn take_all(&mut self) -> Vec<ReadContext> {
+    pub(crate) fn take_all(&mut self) -> Vec<ReadContext> {
         let indexed = self.indexed.drain(..).flat_map(|indexed| indexed.contexts);
         let requested = self.in_flight.drain(..).flat_map(|requested| requested.contexts);
         indexed.chain(requested).chain(self.waiting.drain(..)).collect()
     }
 
     /// Abandons the requests in flight, and queues their reads for the next one.
-    pub fn requeue(&mut self) {
+    pub(crate) fn requeue(&mut self) {
         // Keep the order of arrival.
         self.waiting
             .splice(..0, self.in_flight.drain(..).flat_map(|request| request.contexts));
@@ -184,7 +184,7 @@ impl Reads {
 
     /// Counts a tick while reads wait. Every `limit` ticks, abandons the requests in flight and returns `Some`, with
     /// the oldest request's ID if there was one.
-    pub fn tick(&mut self, limit: u32) -> Option<Option<u64>> {
+    pub(crate) fn tick(&mut self, limit: u32) -> Option<Option<u64>> {
         if self.in_flight.is_empty() && self.waiting.is_empty() {
             return None;
         }

@@ -153,8 +153,8 @@ impl Replicator {
                 index: metadata.map_or(0, |m| m.index()),
             };
             self.applied = self.last_dispatched.index;
-            self.progress.set_snapshot_index(self.applied);
-            self.progress.note_snapshot_recorded(self.applied);
+            self.progress.snapshots.set_index(self.applied);
+            self.progress.snapshots.note_recorded(self.applied);
             effects.push(Effect::InstallSnapshot(snapshot));
         }
         self.deliver(durable.responses, effects);
@@ -254,8 +254,8 @@ impl Replicator {
         self.commit = self.commit.max(hard_state.commit());
         self.progress.set_term(Term(hard_state.term()));
         self.progress.set_committed(RaftIndex(self.commit));
-        self.progress.set_queued_write_bytes(self.queue.bytes());
-        self.progress.set_write_window_bytes(self.backlog.window.size());
+        self.progress.counters.queued_write_bytes.set(self.queue.bytes());
+        self.progress.counters.write_window_bytes.set(self.backlog.window.size());
         // When the leader is lost, callers wait for its successor only if a failover is in progress. So this is
         // published first, or another thread could see no leader and no failover.
         self.progress.set_failing_over(self.is_failing_over());

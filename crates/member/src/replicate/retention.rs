@@ -10,7 +10,7 @@ use api::MemberId;
 use api::pb::raftpb::Entry;
 
 use super::{Effect, Effects, Replicator, WalRead};
-use crate::limits::{MAX_SKIPPED_PURGES, MEMORY_SHARE};
+use crate::limits::{MAX_SKIPPED_PURGES, MEMORY_SHARE, WAL_RESERVE_BYTES};
 
 pub(super) struct Retention {
     pub catch_up_entries: u64,
@@ -33,7 +33,7 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    pub fn new(catch_up_entries: u64, catch_up_bytes: u64) -> Retention {
+    pub(crate) fn new(catch_up_entries: u64, catch_up_bytes: u64) -> Retention {
         Retention {
             catch_up_entries,
             memory_bytes: catch_up_bytes / MEMORY_SHARE,
@@ -48,7 +48,7 @@ impl Retention {
         }
     }
 
-    pub fn snapshot_begun(&mut self, receiver: u64, tick: u64) {
+    pub(crate) fn snapshot_begun(&mut self, receiver: u64, tick: u64) {
         if self.snapshots_in_flight.is_empty() {
             self.sending_since_tick = tick;
         }
@@ -56,11 +56,11 @@ impl Retention {
     }
 
     /// Entries of up to a snapshot's size cost its receiver less than another snapshot.
-    pub fn allow(&mut self, snapshot_bytes: u64) {
+    pub(crate) fn allow(&mut self, snapshot_bytes: u64) {
         self.allowance.get_or_insert(snapshot_bytes);
     }
 
-    pub fn appended(&mut self, entries: &[Entry]) {
+    pub(crate) fn appended(&mut self, entries: &[Entry]) {
         if let Some(allowance) = &mut self.allowance {
             *allowance =
                 allowance.saturating_sub(entries.iter().map(|entry| crate::admission::cost(entry.data().len())).sum());
@@ -69,6 +69,13 @@ impl Retention {
 }
 
 impl Replicator {
+    /// Whether the WAL's disk is too full to keep more of the WAL than the flags ask for.
+    pub(super) fn is_wal_disk_short(&self) -> bool {
+        let (least, most) = WAL_RESERVE_BYTES;
+        let disk = *self.progress.wal.disk.lock();
+        disk.is_some_and(|disk| disk.available < (disk.total / 4).clamp(least, most))
+    }
+
     pub(super) fn evict_applied(&mut self) {
         let applied = self.node.basic_status().applied;
         self.node.storage_mut().evict(applied, self.retention.memory_bytes);
@@ -110,9 +117,9 @@ impl Replicator {
         self.keep_log_for_catching_up();
         // Bounded, so that a member that never catches up cannot fill the leader's disk.
         let is_within_limit = self.retention.skipped_purges < MAX_SKIPPED_PURGES || self.retention.allowance > Some(0);
-        let may_skip = self.keeps_log() && !self.progress.is_wal_disk_short();
+        let may_skip = self.keeps_log() && !self.is_wal_disk_short();
         if !self.ticks.is_multiple_of(self.intervals.purge) {
-            if self.catch_up.has_kept_wal && self.progress.is_wal_disk_short() {
+            if self.catch_up.has_kept_wal && self.is_wal_disk_short() {
                 self.purge(effects);
             } else if !may_skip {
                 self.make_up_skipped_purge(effects);
@@ -210,7 +217,7 @@ impl Replicator {
         }
         self.shorten_log(index);
         effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
-        self.progress.set_snapshot_index(index);
+        self.progress.snapshots.set_index(index);
         effects.push(Effect::RecordSnapshot(record));
     }
 }

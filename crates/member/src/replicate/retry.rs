@@ -41,16 +41,16 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub fn forget(&mut self, id: ProposalId) {
+    pub(crate) fn forget(&mut self, id: ProposalId) {
         self.writes.remove(&id);
     }
 
-    pub fn expire(&mut self, now: Duration) {
+    pub(crate) fn expire(&mut self, now: Duration) {
         self.writes.retain(|_, write| write.deadline > now);
     }
 
     /// Records that a proposal is sent with this fence. Returns whether it can be retried.
-    pub fn sent(&mut self, id: ProposalId, fence: Option<u64>) -> bool {
+    pub(crate) fn sent(&mut self, id: ProposalId, fence: Option<u64>) -> bool {
         if fence.is_none() {
             self.forget(id);
         }
@@ -60,7 +60,7 @@ impl Attempts {
     }
 
     /// A fenced entry never left this member. Returns false if its write was retried or abandoned meanwhile.
-    pub fn unsent(&mut self, entry: &Entry, fence: u64) -> bool {
+    pub(crate) fn unsent(&mut self, entry: &Entry, fence: u64) -> bool {
         let write = self.writes.get_mut(&ProposalId(summary_of(entry).id));
         write.and_then(|write| write.fence.take_if(|sent| *sent == fence)).is_some()
     }
@@ -149,7 +149,7 @@ impl Replicator {
             return;
         }
         lost.iter().for_each(|write| self.backlog.window.release(write.id()));
-        self.progress.set_write_retries(self.progress.write_retries() + lost.len() as u64);
+        self.progress.counters.write_retries.add(lost.len() as u64);
         self.submit(lost, effects);
     }
 }

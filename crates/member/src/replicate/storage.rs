@@ -36,7 +36,7 @@ fn position(snapshot: &Snapshot) -> (u64, u64) {
 }
 
 impl LogStorage {
-    pub fn new(hard_state: HardState) -> LogStorage {
+    pub(crate) fn new(hard_state: HardState) -> LogStorage {
         let mut memory = MemoryStorage::new();
         memory.set_hard_state(hard_state);
         LogStorage {
@@ -50,22 +50,22 @@ impl LogStorage {
     }
 
     /// The position before the first entry.
-    pub fn compacted(&self) -> u64 {
+    pub(crate) fn compacted(&self) -> u64 {
         self.terms[0].0
     }
 
-    pub fn compacted_term(&self) -> u64 {
+    pub(crate) fn compacted_term(&self) -> u64 {
         self.terms[0].1
     }
 
     /// The index and term of the last entry that is not in memory.
-    pub fn evicted(&self) -> (u64, u64) {
+    pub(crate) fn evicted(&self) -> (u64, u64) {
         let index = self.memory.first_index().map_or(0, |first| first - 1);
         (index, self.terms[self.terms.len() - 1].1)
     }
 
     /// Whether this entry can be sent only after it is read from the WAL.
-    pub fn must_load(&self, index: u64) -> bool {
+    pub(crate) fn must_load(&self, index: u64) -> bool {
         index > self.compacted() && index <= self.evicted().0 && self.loaded_from(index).is_none()
     }
 
@@ -77,7 +77,7 @@ impl LogStorage {
     }
 
     /// Keeps entries from the WAL for a peer. Returns false if they do not begin with the evicted entry at `from`.
-    pub fn load(&mut self, peer: u64, from: u64, entries: Vec<Entry>) -> bool {
+    pub(crate) fn load(&mut self, peer: u64, from: u64, entries: Vec<Entry>) -> bool {
         let is_evicted = |(index, entry): &(u64, Entry)| {
             entry.index() == *index && *index <= self.evicted().0 && self.term(*index) == Ok(entry.term())
         };
@@ -87,7 +87,7 @@ impl LogStorage {
         is_useful
     }
 
-    pub fn append(&mut self, entries: &[Entry]) -> Result<(), StorageError> {
+    pub(crate) fn append(&mut self, entries: &[Entry]) -> Result<(), StorageError> {
         let Some(first) = entries.first() else { return Ok(()) };
         let from = first.index().max(self.evicted().0 + 1);
         let weight_from =
@@ -99,7 +99,7 @@ impl LogStorage {
     }
 
     /// Evicts the oldest entries, up to `applied`, until those in memory take at most `budget` bytes.
-    pub fn evict(&mut self, applied: u64, budget: u64) {
+    pub(crate) fn evict(&mut self, applied: u64, budget: u64) {
         let mut last = self.evicted().0;
         while self.bytes > budget
             && last < applied
@@ -116,7 +116,7 @@ impl LogStorage {
     }
 
     /// Discards the Raft log up to this applied entry: a peer that lacks it needs a snapshot.
-    pub fn compact(&mut self, index: u64) {
+    pub(crate) fn compact(&mut self, index: u64) {
         let Ok(term) = self.term(index) else { return };
         self.evict(index, 0);
         self.terms.retain(|(first, _)| *first > index);
@@ -125,7 +125,7 @@ impl LogStorage {
 
     /// Reverses [`LogStorage::compact`]. `terms` has the first index of each term, from the new position before the Raft
     /// log up to the current one. Returns false if they end in another term than the Raft log begins with.
-    pub fn extend_back(&mut self, terms: &[(u64, u64)]) -> bool {
+    pub(crate) fn extend_back(&mut self, terms: &[(u64, u64)]) -> bool {
         let fits = terms.last().is_some_and(|(_, term)| *term == self.terms[0].1);
         if fits {
             self.terms = terms.iter().chain(self.terms.iter().skip(1)).copied().collect();
@@ -134,14 +134,14 @@ impl LogStorage {
     }
 
     /// Notes a disk snapshot. Returns false if it is not the newest one.
-    pub fn note_snapshot(&mut self, index: u64, term: u64) -> bool {
+    pub(crate) fn note_snapshot(&mut self, index: u64, term: u64) -> bool {
         let is_newest = index > self.snapshot.0;
         self.snapshot = self.snapshot.max((index, term));
         is_newest
     }
 
     /// Replaces the Raft log.
-    pub fn apply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
+    pub(crate) fn apply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
         let position = position(&snapshot);
         self.memory.apply_snapshot(snapshot)?;
         (self.bytes, self.terms, self.snapshot) = (0, VecDeque::from([position]), position);

@@ -27,7 +27,7 @@ pub(super) struct Unproven {
 }
 
 fn is_publication(entry: &Entry) -> bool {
-    request::decode(entry.data.clone().unwrap_or_default())
+    request::decode_request(entry.data.clone().unwrap_or_default())
         .is_ok_and(|decoded| matches!(decoded.request, Request::ClusterMemberAttrSet(_)))
 }
 

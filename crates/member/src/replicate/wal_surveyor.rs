@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use wal::{SegmentName, WalError};
 use world::{DynDisk, OpenMode};
 
-use crate::stats::Progress;
-use crate::wal_extent::WalExtent;
+use crate::progress::Progress;
+use crate::progress::WalExtent;
 
 /// The driver runs it every few seconds, on a thread that may wait for the disk.
 pub struct WalSurveyor {
@@ -45,7 +45,7 @@ impl WalSurveyor {
         let names = wal::segments(&self.disk, &self.dir);
         let segments = names.iter().flatten().filter_map(measure).collect();
         self.extent = WalExtent { segments, database_bytes };
-        progress.wal_extent.lock().clone_from(&self.extent);
+        progress.wal.extent.lock().clone_from(&self.extent);
         names.map(drop)
     }
 
@@ -56,7 +56,7 @@ impl WalSurveyor {
     /// Evicts the segments that neither a restart, a follower nor the backup is about to read. They would displace the
     /// database's pages. The backup needs the newest `backup_segments`.
     pub fn evict_idle(&mut self, backup_segments: usize, progress: &Progress) {
-        let needed = std::mem::replace(&mut self.read_from, u64::MAX).min(progress.recorded_snapshot());
+        let needed = std::mem::replace(&mut self.read_from, u64::MAX).min(progress.snapshots.recorded());
         let segments = &self.extent.segments;
         let first_needed = self.extent.position(needed).unwrap_or(0);
         let idle = &segments[..first_needed.min(segments.len().saturating_sub(backup_segments))];
@@ -88,7 +88,7 @@ mod tests {
     fn only_idle_segments_leave_the_page_cache() {
         // The temporary directory may have no disk to evict to.
         let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-        let disk: DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+        let disk: DynDisk = std::sync::Arc::new(world::OsDisk::default());
         let files = [0, 1, 2, 3].map(|sequence| {
             let name = SegmentName {
                 sequence,
@@ -100,7 +100,7 @@ mod tests {
             file
         });
         let (mut surveyor, progress) = (WalSurveyor::new(&disk, dir.path()), Progress::default());
-        progress.note_snapshot_recorded(25);
+        progress.snapshots.note_recorded(25);
         surveyor.measure(0, &progress).unwrap();
         let cached_after = |surveyor: &mut WalSurveyor, backup_segments| {
             surveyor.evict_idle(backup_segments, &progress);

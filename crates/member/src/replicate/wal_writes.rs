@@ -42,7 +42,7 @@ pub(super) struct WalWrites {
 
 impl WalWrites {
     /// `written` is the hard state found in the WAL. `commit` may be higher than its commit index.
-    pub fn new(written: raftpb::HardState, commit: u64) -> WalWrites {
+    pub(crate) fn new(written: raftpb::HardState, commit: u64) -> WalWrites {
         let mut current = written;
         if commit > written.commit() {
             current.commit = Some(commit);
@@ -57,13 +57,13 @@ impl WalWrites {
     }
 
     /// Suppresses the response to the append that Raft has just stepped.
-    pub fn suppress_next_response(&mut self) {
+    pub(crate) fn suppress_next_response(&mut self) {
         self.suppress_response = true;
     }
 
     /// Takes a `MsgStorageAppend`, and returns the batch to write. If there is nothing to write, `Err` holds the
     /// responses to deliver now; it is empty if they must wait for a batch in flight.
-    pub fn prepare_batch(&mut self, mut request: Message) -> Result<LogBatch, Vec<Message>> {
+    pub(crate) fn prepare_batch(&mut self, mut request: Message) -> Result<LogBatch, Vec<Message>> {
         if std::mem::take(&mut self.suppress_response) {
             request.responses.retain(|response| response.r#type() != MessageType::MsgAppResp);
         }
@@ -107,7 +107,7 @@ impl WalWrites {
     }
 
     /// A batch with only the hard state, if that has changed since the last batch. It needs no sync.
-    pub fn flush_hard_state(&mut self) -> Option<LogBatch> {
+    pub(crate) fn flush_hard_state(&mut self) -> Option<LogBatch> {
         let hard_state = self.take_changed_hard_state()?;
         Some(LogBatch {
             snapshot: None,
@@ -119,7 +119,7 @@ impl WalWrites {
     }
 
     /// A batch that writes the hard state again and syncs it, to measure the disk; `None` unless the WAL is idle.
-    pub fn sync_hard_state(&mut self) -> Option<LogBatch> {
+    pub(crate) fn sync_hard_state(&mut self) -> Option<LogBatch> {
         if !self.in_flight.is_empty() {
             return None;
         }
@@ -141,7 +141,7 @@ impl WalWrites {
     }
 
     /// Releases the batches up to `ack`, which the WAL has synced.
-    pub fn synced(&mut self, ack: LogAck) -> Durable {
+    pub(crate) fn synced(&mut self, ack: LogAck) -> Durable {
         assert!(ack.0 < self.next_ack, "the WAL acknowledged an unknown batch");
         let mut durable = Durable::default();
         while let Some(batch) = self.in_flight.pop_front_if(|batch| batch.ack <= ack) {
@@ -153,14 +153,14 @@ impl WalWrites {
     }
 
     /// Counts a tick. Returns the age of the oldest batch in ticks.
-    pub fn tick(&mut self) -> u32 {
+    pub(crate) fn tick(&mut self) -> u32 {
         for batch in &mut self.in_flight {
             batch.ticks += 1;
         }
         self.oldest_ticks()
     }
 
-    pub fn oldest_ticks(&self) -> u32 {
+    pub(crate) fn oldest_ticks(&self) -> u32 {
         self.in_flight.front().map_or(0, |batch| batch.ticks)
     }
 

@@ -11,7 +11,7 @@ use prost::Message;
 use super::{Body, Request};
 use crate::admission::gate::WriteGate;
 use crate::admission::{Content, Origin};
-use crate::propose::wrap;
+use crate::propose::wrap_request;
 
 fn admitted(body: Body, raw: Bytes) -> Bytes {
     let gate = WriteGate {
@@ -102,7 +102,7 @@ proptest! {
         for body in Body::ALL.iter().copied() {
             let Ok(request) = Request::read(body, raw.clone()) else { continue };
             let canonical = admitted(body, raw.clone());
-            let entry = wrap(&RequestHeader::default(), body, &canonical);
+            let entry = wrap_request(&RequestHeader::default(), body, &canonical);
             prop_assert_eq!(InternalRaftRequest::decode(entry.clone()).unwrap().encode_to_vec(), entry);
             prop_assert_eq!(Request::read(body, canonical.clone()).unwrap(), request);
             prop_assert_eq!(admitted(body, canonical.clone()).as_ptr(), canonical.as_ptr(), "copied");

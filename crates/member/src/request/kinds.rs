@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 pub use api::Body;
-use api::canonical::Layout;
+use api::Layout;
 use api::pb::etcdserverpb as pb;
 use api::pb::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use api::wire::decode;

@@ -3,7 +3,7 @@
 //! It scans the top-level fields of `InternalRaftRequest` by hand and decodes only the request's own, so a put pays for
 //! no other field. Keys and values remain slices of the entry. It also reads the v2 requests of etcd 3.5.
 
-pub mod caller;
+pub(crate) mod caller;
 mod kinds;
 mod operations;
 mod short;
@@ -12,8 +12,8 @@ mod v2;
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field, string};
 
-pub use caller::AuthInfo;
-pub use kinds::canonical;
+pub(crate) use caller::AuthInfo;
+pub(crate) use kinds::canonical;
 pub use kinds::{AuthRequest, Body, Request};
 pub use operations::Operation;
 
@@ -53,13 +53,13 @@ impl From<prost::DecodeError> for DecodeError {
 const ID_TAG: u32 = 1;
 const V2_TAG: u32 = 2;
 /// The header's field number in `InternalRaftRequest`.
-pub const HEADER_TAG: u32 = 100;
+pub(crate) const HEADER_TAG: u32 = 100;
 
 /// Decodes the data of a normal entry.
 ///
 /// # Errors
 /// See [`DecodeError`].
-pub fn decode(data: Bytes) -> Result<Decoded, DecodeError> {
+pub fn decode_request(data: Bytes) -> Result<Decoded, DecodeError> {
     let fields = Fields::read(data.clone())?;
     if let Some(v2) = fields.v2 {
         // Field 2 of a raw v2 request is its method name. In a wrapped one it is the request, which begins with the tag
@@ -84,7 +84,7 @@ pub fn decode(data: Bytes) -> Result<Decoded, DecodeError> {
 
 /// What the replicator needs to know about a request before it is applied.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Summary {
+pub(crate) struct Summary {
     pub id: u64,
     pub body: Option<Body>,
     /// The lease that it grants or revokes.
@@ -93,7 +93,7 @@ pub struct Summary {
 
 impl Summary {
     /// Whether it may change how a member handles a request that takes no read index. Only those on keys and leases do not.
-    pub fn changes_rules(&self) -> bool {
+    pub(crate) fn changes_rules(&self) -> bool {
         use Body::{DeleteRange, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Put, Range, Txn};
         !matches!(
             self.body,
@@ -103,7 +103,7 @@ impl Summary {
 }
 
 /// Reads a normal entry without decoding keys or values. `None` if it is malformed, which the applier reports.
-pub fn summarize(data: Bytes) -> Option<Summary> {
+pub(crate) fn summarize(data: Bytes) -> Option<Summary> {
     let fields = Fields::read(data).ok()?;
     let id = match fields.header {
         Some(header) => read_header(header).ok()?.0,

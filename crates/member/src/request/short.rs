@@ -2,15 +2,15 @@
 
 use api::pb::etcdserverpb::{RequestOp, TxnRequest, request_op};
 
-pub fn always<M>(_: &M) -> bool {
+pub(crate) fn always<M>(_: &M) -> bool {
     true
 }
 
-pub fn never<M>(_: &M) -> bool {
+pub(crate) fn never<M>(_: &M) -> bool {
     false
 }
 
-pub fn short_txn(txn: &TxnRequest) -> bool {
+pub(crate) fn short_txn(txn: &TxnRequest) -> bool {
     txn.compare.iter().all(|compare| compare.range_end.is_empty())
         && txn.success.iter().chain(&txn.failure).all(short_op)
 }

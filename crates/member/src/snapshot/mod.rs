@@ -5,7 +5,7 @@
 //! with a consistent index at or above the snapshot's. Then the `.snap` file is written and synced, and the WAL records
 //! it. Only then are older segments unlocked.
 
-pub mod parts;
+pub(crate) mod parts;
 mod receive;
 mod send;
 
@@ -20,7 +20,8 @@ use crate::cluster::State;
 
 pub use wal::snap::Saved;
 
-pub use parts::{Parts, write_part};
+pub(crate) use parts::Parts;
+pub use parts::write_part;
 pub use receive::{Incoming, ReceiveError};
 pub use send::{Outgoing, SendError};
 
@@ -83,7 +84,7 @@ impl DiskSnapshot {
         snap_dir: &Path,
         on_progress: &mut dyn FnMut(Saved),
     ) -> Result<(), SnapError> {
-        snap::save_with_progress(disk, snap_dir, &self.snapshot, on_progress)?;
+        snap::save(disk, snap_dir, &self.snapshot, on_progress)?;
         snap::remove_databases_below(disk, snap_dir, self.index().0)?;
         Ok(())
     }
@@ -118,7 +119,7 @@ pub enum PurgeError {
 ///
 /// # Errors
 /// A disk operation failed.
-pub fn purge(
+pub fn purge_old_files(
     disk: &DynDisk,
     wal_dir: &Path,
     snap_dir: &Path,

@@ -31,7 +31,7 @@ fn free_in(free: &[Range<u64>], part: Range<u64>) -> impl Iterator<Item = Range<
 }
 
 /// The byte ranges of an image's parts, except those that lie within a free range.
-pub fn places(size: u64, free: &[Range<u64>]) -> Vec<Range<u64>> {
+pub fn part_places(size: u64, free: &[Range<u64>]) -> Vec<Range<u64>> {
     let all = (0..size)
         .step_by(PART_BYTES as usize)
         .map(|start| start..size.min(start + PART_BYTES));
@@ -43,13 +43,13 @@ pub fn places(size: u64, free: &[Range<u64>]) -> Vec<Range<u64>> {
 ///
 /// # Errors
 /// The compression failed.
-pub fn encode(offset: u64, bytes: &[u8]) -> io::Result<Bytes> {
+pub fn encode_part(offset: u64, bytes: &[u8]) -> io::Result<Bytes> {
     Ok([&offset.to_le_bytes()[..], &zstd::bulk::compress(bytes, LEVEL)?].concat().into())
 }
 
 impl Parts {
     pub(super) fn new(image: ReadView, free: Vec<Range<u64>>) -> Parts {
-        let parts = places(image.image_size(), &free);
+        let parts = part_places(image.image_size(), &free);
         Parts { image, free, parts }
     }
 
@@ -70,7 +70,7 @@ impl Parts {
         let mut bytes = vec![0; place(part.end)];
         self.image.read_image(part.start, &mut bytes).map_err(io::Error::other)?;
         free_in(&self.free, part.clone()).for_each(|run| bytes[place(run.start)..place(run.end)].fill(0));
-        encode(part.start, &bytes)
+        encode_part(part.start, &bytes)
     }
 }
 

@@ -63,7 +63,7 @@ impl From<UnsupportedDatabase> for ReceiveError {
 }
 
 /// The state of a received database, except for its keys.
-pub struct Decoded {
+pub(crate) struct Decoded {
     pub state: cluster::State,
     pub alarms: Vec<etcdserverpb::AlarmMember>,
     pub auth: schema::StoredAuth,
@@ -142,14 +142,14 @@ impl Incoming {
     }
 
     /// Checks that the database has reached this snapshot's index, and that this version supports it.
-    pub fn decode(&self, received: &Backend, path: &Path) -> Result<Decoded, ReceiveError> {
+    pub(crate) fn decode(&self, received: &Backend, path: &Path) -> Result<Decoded, ReceiveError> {
         let (index, held) = (self.index().0, received.consistent_index().0);
         if held < index {
             return Err(ReceiveError::Behind { index, held });
         }
         let view = received.view();
-        let state = cluster::load(&view)?;
-        database::check(&view, &state, path)?;
+        let state = cluster::load_cluster(&view)?;
+        database::check_database(&view, &state, path)?;
         Ok(Decoded {
             state,
             alarms: schema::read_alarms(&view)?,
@@ -178,7 +178,7 @@ impl Incoming {
         on_progress: &mut dyn FnMut(Saved),
     ) -> Result<(), ReceiveError> {
         fail::point("raftBeforeSaveSnap");
-        snap::save_with_progress(disk, snap_dir, &self.snapshot, on_progress)?;
+        snap::save(disk, snap_dir, &self.snapshot, on_progress)?;
         fail::point("raftBeforeWALSaveSnaphot");
         wal.save_received_snapshot(&self.record())?;
         fail::point("raftAfterSaveSnap");
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn the_hard_state_that_commits_a_saved_snapshot_is_durable() {
         let (disk, wal_dir) = (SimDisk::new(), Path::new("/wal"));
-        let mut log = Wal::create(&disk.dyn_disk(), wal_dir, b"metadata").unwrap();
+        let mut log = Wal::create(&disk.dyn_disk(), wal_dir, b"metadata", wal::Options::default()).unwrap();
         let metadata = raftpb::SnapshotMetadata {
             index: Some(7),
             term: Some(2),

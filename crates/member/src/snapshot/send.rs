@@ -40,7 +40,7 @@ impl Outgoing {
             .applied()
             .filter(|(index, term)| index.0 > 0 && term.0 > 0)
             .ok_or(SendError::Empty)?;
-        let state = cluster::load(&image)?;
+        let state = cluster::load_cluster(&image)?;
         Ok(Outgoing {
             snapshot: DiskSnapshot::of(&state, index, term).snapshot,
             image,
@@ -74,19 +74,12 @@ impl Outgoing {
         [DIGEST_PREFIX, &digest.0].concat().into()
     }
 
-    /// Verifies the whole image, and returns the `context` of its MsgSnap, by which the receiver verifies it again.
+    /// Verifies the whole image. Returns the `context` of its MsgSnap, by which the receiver verifies it again, and the
+    /// image in the form that a Quorate member accepts.
     ///
     /// # Errors
     /// The database is damaged, and must not be sent.
-    pub fn verify(&self) -> Result<Bytes, BackendError> {
-        self.verify_and_split().map(|(context, _)| context)
-    }
-
-    /// As [`Outgoing::verify`], and also returns the image in the form that a Quorate member accepts.
-    ///
-    /// # Errors
-    /// As [`Outgoing::verify`].
-    pub fn verify_and_split(&self) -> Result<(Bytes, Parts), BackendError> {
+    pub fn verify(&self) -> Result<(Bytes, Parts), BackendError> {
         let (digest, free) = self.image.verify_and_find_free()?;
         Ok((Outgoing::context(digest), Parts::new(self.image.clone(), free)))
     }

@@ -26,7 +26,7 @@ pub(super) struct Counts(Mutex<VecDeque<Counted>>);
 
 impl Counts {
     /// `walk` counts the keys of a range at the revision `at`, which must be complete.
-    pub fn count(&self, range: KeyRange<'_>, at: i64, mut walk: impl FnMut(KeyRange<'_>) -> u64) -> u64 {
+    pub(crate) fn count(&self, range: KeyRange<'_>, at: i64, mut walk: impl FnMut(KeyRange<'_>) -> u64) -> u64 {
         let end = match range.until {
             Until::Before(end) if range.from < end => Some(end),
             Until::Unbounded => None,

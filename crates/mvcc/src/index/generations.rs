@@ -32,7 +32,7 @@ impl PartialEq for Generation {
 impl Eq for Generation {}
 
 impl Generations {
-    pub fn head(&self) -> Head {
+    pub(crate) fn head(&self) -> Head {
         let generation = self.list.last().expect("a key has a generation");
         let newest = *generation.revisions.last().expect("a generation has a revision");
         let fits = (u32::try_from(generation.version), u32::try_from(newest.main() - generation.created));
@@ -50,7 +50,7 @@ impl Generations {
     }
 
     /// Starts a generation after a tombstone.
-    pub fn begin_generation(&mut self, revision: PackedRevision) {
+    pub(crate) fn begin_generation(&mut self, revision: PackedRevision) {
         assert!(self.closed, "the previous generation has no tombstone");
         self.list.push(Generation {
             created: revision.main(),
@@ -60,7 +60,7 @@ impl Generations {
         self.closed = false;
     }
 
-    pub fn get(&self, at: i64) -> Option<KeyRevision> {
+    pub(crate) fn get(&self, at: i64) -> Option<KeyRevision> {
         let last = self.list.len() - 1;
         for (i, generation) in self.list.iter().enumerate().rev() {
             if (i < last || self.closed) && generation.end() <= at {
@@ -76,7 +76,7 @@ impl Generations {
     }
 
     /// The first main revision of a change from `from` on.
-    pub fn next_change(&self, from: i64) -> Option<i64> {
+    pub(crate) fn next_change(&self, from: i64) -> Option<i64> {
         let generation = self.list.get(self.list.partition_point(|generation| generation.end() < from))?;
         Some(generation.revisions[generation.at_or_below(from - 1)].main())
     }
@@ -96,7 +96,7 @@ impl Generations {
         (first, self.list.get(first).map_or(0, |generation| generation.at_or_below(at)))
     }
 
-    pub fn compact(&mut self, at: i64, kept: &mut dyn FnMut(Revision)) -> bool {
+    pub(crate) fn compact(&mut self, at: i64, kept: &mut dyn FnMut(Revision)) -> bool {
         let (first, below) = self.compaction_point(at);
         self.list.drain(..first);
         let Some(generation) = self.list.first_mut() else { return false };
@@ -111,7 +111,7 @@ impl Generations {
     }
 
     /// A copy of what [`Generations::compact`] removes, if anything.
-    pub fn obsolete(&self, at: i64) -> Option<Generations> {
+    pub(crate) fn obsolete(&self, at: i64) -> Option<Generations> {
         let (first, below) = self.compaction_point(at);
         let head = |generation: &Generation, len: usize| Generation {
             created: generation.created,
@@ -126,7 +126,7 @@ impl Generations {
     }
 
     /// Each change, and whether it is a tombstone.
-    pub fn changes(&self) -> impl Iterator<Item = (KeyRevision, bool)> {
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (KeyRevision, bool)> {
         self.list.iter().rev().enumerate().flat_map(move |(age, generation)| {
             generation.revisions.iter().rev().zip(0..).map(move |(revision, later)| {
                 (
@@ -137,7 +137,7 @@ impl Generations {
         })
     }
 
-    pub fn keep(&self, at: i64) -> Option<Revision> {
+    pub(crate) fn keep(&self, at: i64) -> Option<Revision> {
         let (first, below) = self.compaction_point(at);
         let generation = self.list.get(first)?;
         let index = below.checked_sub(1)?;

@@ -68,7 +68,7 @@ impl<'a> KeyRange<'a> {
 
 /// The state of a key at a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyRevision {
+pub(crate) struct KeyRevision {
     /// The key's last change at or below the requested revision. Its value is stored under this revision.
     pub modified: Revision,
     /// The create revision: the main revision at which the key's generation began.
@@ -81,7 +81,7 @@ pub struct KeyRevision {
 
 /// The effect of a put on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PutOutcome {
+pub(crate) struct PutOutcome {
     /// `create_revision` of the new key-value pair.
     pub created: i64,
     /// `version` of the new key-value pair.
@@ -93,32 +93,34 @@ pub struct PutOutcome {
 /// The error for deleting a key that does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("mvcc: revision not found")]
-pub struct NoSuchKey;
+pub(crate) struct NoSuchKey;
 
 /// The revisions at or below a compact revision that survive the compaction, sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeepSet {
+pub(crate) struct KeepSet {
     pub(crate) sorted: Vec<Revision>,
 }
 
 impl KeepSet {
-    pub fn contains(&self, revision: Revision) -> bool {
+    pub(crate) fn contains(&self, revision: Revision) -> bool {
         self.sorted.binary_search(&revision).is_ok()
     }
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.sorted.is_empty()
     }
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.sorted.len()
     }
-    pub fn iter(&self) -> impl Iterator<Item = Revision> + '_ {
+    #[cfg(test)]
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Revision> + '_ {
         self.sorted.iter().copied()
     }
 }
 
 /// The progress of an index compaction.
 #[derive(Debug)]
-pub struct Compaction {
+pub(crate) struct Compaction {
     revision: i64,
     /// The first key of the next slice, or `None` when the compaction is done.
     next: Option<Vec<u8>>,
@@ -135,7 +137,7 @@ impl Compaction {
     }
 
     /// The revisions that were kept. Call it only after [`KeyIndex::compact_step`] has returned true.
-    pub fn into_kept(mut self) -> KeepSet {
+    pub(crate) fn into_kept(mut self) -> KeepSet {
         assert!(self.next.is_none(), "compaction is not finished");
         self.kept.sort_unstable();
         KeepSet { sorted: self.kept }
@@ -144,7 +146,7 @@ impl Compaction {
 
 /// A record of the `key` bucket, as startup reads it.
 #[derive(Clone, Copy, Debug)]
-pub enum Stored {
+pub(crate) enum Stored {
     Put { created: i64, version: i64, leased: bool },
     Tombstone,
 }
@@ -160,29 +162,19 @@ struct State {
 /// The key index. All methods take `&self`, but only one writer at a time may put or delete. Compaction may run
 /// concurrently.
 #[derive(Debug, Default)]
-pub struct KeyIndex {
+pub(crate) struct KeyIndex {
     state: RwLock<State>,
     counts: counts::Counts,
 }
 
 impl KeyIndex {
-    pub fn new() -> KeyIndex {
+    pub(crate) fn new() -> KeyIndex {
         KeyIndex::default()
     }
 
-    /// Records a put. `revision` must be greater than all earlier revisions of the key.
-    pub fn put(&self, key: &[u8], revision: Revision, leased: bool) -> PutOutcome {
-        self.put_sized(key, revision, leased, 0).0
-    }
-
-    /// As [`KeyIndex::put`], with the length of the key plus its value. Also returns the previous length.
-    pub(crate) fn put_sized(
-        &self,
-        key: &[u8],
-        revision: Revision,
-        leased: bool,
-        size: u32,
-    ) -> (PutOutcome, Option<u32>) {
+    /// Records a put, with the length of the key plus its value. Also returns the previous length. `revision` must be
+    /// greater than all earlier revisions of the key.
+    pub(crate) fn put(&self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (PutOutcome, Option<u32>) {
         let mut state = self.state.write();
         let (outcome, previous_size) = state.tree.put(key, revision, leased, size);
         state.newest = state.newest.max(revision.main);
@@ -208,7 +200,7 @@ impl KeyIndex {
     }
 
     /// Records a delete, and returns the revision of the deleted value.
-    pub fn tombstone(&self, key: &[u8], revision: Revision) -> Result<Revision, NoSuchKey> {
+    pub(crate) fn tombstone(&self, key: &[u8], revision: Revision) -> Result<Revision, NoSuchKey> {
         let mut state = self.state.write();
         let before = state.tree.tombstone(key, revision)?;
         state.newest = state.newest.max(revision.main);
@@ -217,7 +209,7 @@ impl KeyIndex {
     }
 
     /// The key as of main revision `at`, including all of its sub revisions.
-    pub fn get(&self, key: &[u8], at: i64) -> Option<KeyRevision> {
+    pub(crate) fn get(&self, key: &[u8], at: i64) -> Option<KeyRevision> {
         self.state.read().tree.get(key)?.get(at)
     }
 
@@ -226,7 +218,7 @@ impl KeyIndex {
     ///
     /// `visit` runs under the index lock, so it must be quick. The lock is released every few hundred keys, and a
     /// concurrent compaction beyond `at` can then remove keys. The caller must check the compact revision afterwards.
-    pub fn range(
+    pub(crate) fn range(
         &self,
         range: KeyRange<'_>,
         at: i64,
@@ -248,7 +240,7 @@ impl KeyIndex {
     }
 
     /// As [`KeyIndex::range`], but saves reassembling the keys. For callers that fetch the stored pairs anyway.
-    pub fn revisions(
+    pub(crate) fn revisions(
         &self,
         range: KeyRange<'_>,
         at: i64,
@@ -308,7 +300,7 @@ impl KeyIndex {
     /// Counts the keys of a range that exist at `at`. At the newest revision, this takes logarithmic time. For a recent
     /// revision, it also scans the keys created or deleted since; for an older one, it walks the range, or only the
     /// previous page of a paged list.
-    pub fn count(&self, range: KeyRange<'_>, at: i64) -> u64 {
+    pub(crate) fn count(&self, range: KeyRange<'_>, at: i64) -> u64 {
         {
             let state = self.state.read();
             let newest = state.tree.count(range.from, range.until);
@@ -325,7 +317,8 @@ impl KeyIndex {
     }
 
     /// The key's revisions from main revision `from` on. Of several in one main revision, only the last is returned.
-    pub fn since(&self, key: &[u8], from: i64) -> Vec<Revision> {
+    #[cfg(test)]
+    pub(crate) fn since(&self, key: &[u8], from: i64) -> Vec<Revision> {
         self.state.read().tree.get(key).map_or(Vec::new(), |versions| versions.since(from))
     }
 
@@ -360,7 +353,7 @@ impl KeyIndex {
     }
 
     /// Starts removing the revisions that are unreadable once `revision` is the compact revision.
-    pub fn start_compaction(&self, revision: i64) -> Compaction {
+    pub(crate) fn start_compaction(&self, revision: i64) -> Compaction {
         Compaction {
             revision,
             next: Some(Vec::new()),
@@ -370,7 +363,7 @@ impl KeyIndex {
     }
 
     /// Compacts about `max_keys` keys under the lock. Returns true when the compaction is done.
-    pub fn compact_step(&self, compaction: &mut Compaction, max_keys: usize) -> bool {
+    pub(crate) fn compact_step(&self, compaction: &mut Compaction, max_keys: usize) -> bool {
         let Compaction {
             revision,
             next,
@@ -390,16 +383,9 @@ impl KeyIndex {
         next.is_none()
     }
 
-    /// Runs a compaction to completion, releasing the lock between slices.
-    pub fn compact(&self, revision: i64) -> KeepSet {
-        let mut compaction = self.start_compaction(revision);
-        while !self.compact_step(&mut compaction, SLICE_KEYS) {}
-        compaction.into_kept()
-    }
-
     /// The keep set for HashKV at `revision`: what a compaction would keep, without tombstones
     /// (`docs/internals/data-directory.md#hashes`). Does not change the index.
-    pub fn keep(&self, revision: i64) -> KeepSet {
+    pub(crate) fn keep(&self, revision: i64) -> KeepSet {
         let mut sorted = Vec::new();
         self.walk(ALL, None, |versions| {
             sorted.extend(versions.keep(revision));
@@ -409,14 +395,9 @@ impl KeyIndex {
         KeepSet { sorted }
     }
 
-    /// Rebuilds the index from the records of the `key` bucket, which must be in bucket order. As in etcd, a tombstone
-    /// for a key that is already deleted is ignored.
-    pub fn restore(&self, entries: &mut dyn Iterator<Item = (&[u8], Revision, Stored)>) {
-        self.restore_sized(entries.map(|(key, revision, stored)| (key, revision, stored, 0)), |_, _| {});
-    }
-
-    /// As [`KeyIndex::restore`], with each record's size. `account` gets the change in usage that each record makes.
-    pub(crate) fn restore_sized<'k>(
+    /// Rebuilds the index from the records of the `key` bucket, which must be in bucket order, each with its size. As in
+    /// etcd, a tombstone for a key that is already deleted is ignored. `account` gets each record's change in usage.
+    pub(crate) fn restore<'k>(
         &self,
         entries: impl Iterator<Item = (&'k [u8], Revision, Stored, u32)>,
         mut account: impl FnMut(&[u8], Sizes),
@@ -449,27 +430,19 @@ impl KeyIndex {
     }
 
     /// The number of keys, including deleted ones that are not yet compacted.
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.state.read().tree.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The number of keys that exist at the newest revision.
-    pub fn live_len(&self) -> usize {
+    pub(crate) fn live_len(&self) -> usize {
         self.state.read().tree.live() as usize
-    }
-
-    /// Whether both indexes have the same keys and histories. For tests and checks: neither may change during the call.
-    pub fn equal(&self, other: &KeyIndex) -> bool {
-        let mut same = self.len() == other.len();
-        self.walk_keys(ALL, None, &mut |key, versions| {
-            same = same && other.state.read().tree.get(key).is_some_and(|others| versions.equal(others));
-            same
-        });
-        same
     }
 }
 

@@ -35,17 +35,17 @@ impl PackedRevision {
             sub,
         }
     }
-    pub fn main(self) -> i64 {
+    pub(crate) fn main(self) -> i64 {
         (i64::from(self.high) << 32) | i64::from(self.low)
     }
-    pub fn revision(self) -> Revision {
+    pub(crate) fn revision(self) -> Revision {
         Revision {
             main: self.main(),
             sub: i64::from(self.sub & !LEASED),
         }
     }
     /// The state of a key whose last change is this revision.
-    pub fn key_revision(self, created: i64, version: i64) -> KeyRevision {
+    pub(crate) fn key_revision(self, created: i64, version: i64) -> KeyRevision {
         KeyRevision {
             modified: self.revision(),
             created,
@@ -348,6 +348,7 @@ impl Versions {
     }
 
     /// The revisions from main revision `from` on. Of several in one main revision, only the last is returned.
+    #[cfg(test)]
     pub(super) fn since(&self, from: i64) -> Vec<Revision> {
         let mut found: Vec<Revision> = Vec::new();
         for revision in self
@@ -380,6 +381,7 @@ impl Versions {
         }
     }
 
+    #[cfg(test)]
     pub(super) fn equal(&self, other: &Versions) -> bool {
         self.to_generations() == other.to_generations()
     }

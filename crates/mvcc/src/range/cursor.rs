@@ -44,7 +44,7 @@ impl Cursors {
     }
 
     /// Must be called before a compaction to `revision` deletes from the database.
-    pub fn pin_before(&self, revision: i64) {
+    pub(crate) fn pin_before(&self, revision: i64) {
         for slot in self.open() {
             if let Some(state) = slot.lock().as_mut().filter(|state| state.revision < revision) {
                 state.pinned.get_or_insert_with(|| state.backend.view());

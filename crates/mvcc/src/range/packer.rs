@@ -22,7 +22,7 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    pub fn add(&mut self, value: Value<'_>, revision: Revision, keys_only: bool) -> Result<Bytes, MvccError> {
+    pub(crate) fn add(&mut self, value: Value<'_>, revision: Revision, keys_only: bool) -> Result<Bytes, MvccError> {
         match keys_only {
             true => self.without_value(value.as_slice(), revision),
             false => Ok(self.with_value(value)),
@@ -40,7 +40,7 @@ impl Packer {
     }
 
     /// Builds a `keys_only` pair from the index alone.
-    pub fn key_only(&mut self, key: &[u8], at: &KeyRevision) -> Bytes {
+    pub(crate) fn key_only(&mut self, key: &[u8], at: &KeyRevision) -> Bytes {
         let kv = Kv {
             key,
             create_revision: at.created,
@@ -56,7 +56,7 @@ impl Packer {
     }
 
     /// Copies a stored pair without its value.
-    pub fn without_value(&mut self, stored: &[u8], revision: Revision) -> Result<Bytes, MvccError> {
+    pub(crate) fn without_value(&mut self, stored: &[u8], revision: Revision) -> Result<Bytes, MvccError> {
         let malformed = |_| MvccError::MalformedAt(RevisionKey::put(revision));
         let length = stored.len() - Kv::parse(stored).map_err(malformed)?.value.len();
         if !self.try_reserve(length) {

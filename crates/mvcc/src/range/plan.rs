@@ -38,7 +38,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Plans a response and encodes its beginning. `first` maps the total length to the number of bytes to encode now.
-    pub fn new(
+    pub(crate) fn new(
         reader: &Reader<'_>,
         request: &RangeRequest,
         header: ResponseHeader,
@@ -77,12 +77,12 @@ impl Plan {
         Ok((plan, chunks))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.boundaries.last().map_or(0, |end| end.offset)
     }
 
     /// The approximate memory that the plan holds.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         match &self.pairs {
             Pairs::Stored(revisions) => size_of_val(&revisions[..]),
             Pairs::Encoded(pairs) => size_of_val(&pairs[..]) + self.len(),
@@ -90,7 +90,7 @@ impl Plan {
     }
 
     /// At least `bytes` of the response from `offset` on, or all that is left.
-    pub fn read(&self, keys: KeyReader<'_>, offset: usize, bytes: usize) -> Result<Vec<Bytes>, MvccError> {
+    pub(crate) fn read(&self, keys: KeyReader<'_>, offset: usize, bytes: usize) -> Result<Vec<Bytes>, MvccError> {
         let span = self.span(offset, bytes);
         let values = self.pairs.values(keys, span[0].pair..span[span.len() - 1].pair)?;
         let mut chunks = self.encode(span, &values);

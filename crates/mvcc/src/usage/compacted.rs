@@ -14,12 +14,12 @@ use crate::kv::{Kv, field_len};
 pub(crate) struct LeaseWidths(AtomicU16);
 
 impl LeaseWidths {
-    pub fn add(&self, lease: i64) {
+    pub(crate) fn add(&self, lease: i64) {
         self.0.fetch_or(1 << encoded_len_varint(lease as u64), Relaxed);
     }
 
     /// [`Kv::size`] of the put whose stored pair has `len` bytes. `None` if only the pair itself can tell.
-    pub fn size_of_put(&self, key: &[u8], put: KeyRevision, len: usize) -> Option<u32> {
+    pub(crate) fn size_of_put(&self, key: &[u8], put: KeyRevision, len: usize) -> Option<u32> {
         let lease_bytes = match self.0.load(Relaxed) {
             _ if !put.leased => 0,
             widths if widths.is_power_of_two() => 1 + widths.ilog2() as usize,

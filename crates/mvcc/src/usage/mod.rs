@@ -17,7 +17,9 @@ use api::pb::quorate::{SpaceResponse, SpaceRow};
 
 pub(crate) use compacted::LeaseWidths;
 pub use meters::Meters;
-pub use prefix::{MAX_PREFIX_BYTES, prefixes, row_under};
+#[cfg(test)]
+use prefix::MAX_PREFIX_BYTES;
+pub use prefix::{row_under, usage_prefixes};
 
 const MAX_FIRST_LEVEL: usize = 4096;
 const MAX_SECOND_LEVEL: usize = 20_000;
@@ -26,7 +28,7 @@ const MAX_ROWS: usize = 1000;
 
 /// Bytes are the lengths of keys plus values. In a change, the numbers may be negative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sizes {
+pub(crate) struct Sizes {
     pub keys: i64,
     pub live_bytes: i64,
     /// Replaced versions and tombstones.
@@ -90,8 +92,8 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    pub fn add(&mut self, key: &[u8], change: Sizes) {
-        let (first, second) = prefixes(key);
+    pub(crate) fn add(&mut self, key: &[u8], change: Sizes) {
+        let (first, second) = usage_prefixes(key);
         let is_full = self.groups.len() >= MAX_FIRST_LEVEL || !self.overflow.is_empty();
         let group = match self.groups.get_mut(first) {
             Some(group) => group,
@@ -107,7 +109,7 @@ impl Usage {
     }
 
     /// Copies the rows that [`row_under`] assigns to the keys that start with `filter`.
-    pub fn list(&self, filter: &[u8]) -> Listing {
+    pub(crate) fn list(&self, filter: &[u8]) -> Listing {
         let (mut rows, mut other) = (Vec::new(), Sizes::default());
         if filter.is_empty() {
             other.add(self.overflow);
@@ -134,7 +136,7 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    pub fn report(self, escape: fn(&[u8]) -> String) -> SpaceResponse {
+    pub(crate) fn report(self, escape: fn(&[u8]) -> String) -> SpaceResponse {
         let Listing { mut rows, mut other } = self;
         let stored = |sizes: &Sizes| sizes.live_bytes + sizes.history_bytes;
         rows.sort_unstable_by(|a, b| stored(&b.1).cmp(&stored(&a.1)).then_with(|| a.0.cmp(&b.0)));

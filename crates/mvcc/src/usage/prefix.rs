@@ -1,13 +1,13 @@
 //! The two levels of prefixes under which a key is accounted.
 
 /// Slashes after this many bytes of a key do not end a prefix.
-pub const MAX_PREFIX_BYTES: usize = 192;
+pub(crate) const MAX_PREFIX_BYTES: usize = 192;
 const KUBERNETES: &[u8] = b"/registry/";
 
 /// The first-level prefix of a key, and the second-level one, which equals the first if the key has no further slash.
 ///
 /// In Kubernetes' layout they end after the resource and after the namespace. Otherwise each ends at the next slash.
-pub fn prefixes(key: &[u8]) -> (&[u8], &[u8]) {
+pub fn usage_prefixes(key: &[u8]) -> (&[u8], &[u8]) {
     let key = &key[..key.len().min(MAX_PREFIX_BYTES)];
     let next = |from: usize| key[from..].iter().position(|byte| *byte == b'/').map_or(from, |at| from + at + 1);
     let first = if key.starts_with(KUBERNETES) {
@@ -27,7 +27,7 @@ pub fn prefixes(key: &[u8]) -> (&[u8], &[u8]) {
 
 /// The row of a key among those that start with `filter`: its first-level prefix, unless the filter already names that.
 pub fn row_under<'k>(key: &'k [u8], filter: &[u8]) -> &'k [u8] {
-    let (first, second) = prefixes(key);
+    let (first, second) = usage_prefixes(key);
     if first.len() > filter.len() { first } else { second }
 }
 
@@ -50,11 +50,14 @@ mod tests {
             ("", "", ""),
         ] {
             assert_eq!(
-                prefixes(key.as_bytes()),
+                usage_prefixes(key.as_bytes()),
                 (first.as_bytes(), format!("{first}{second}").as_bytes()),
                 "{key}"
             );
         }
-        assert_eq!(prefixes(format!("/a/{}/b", "x".repeat(MAX_PREFIX_BYTES)).as_bytes()).1, b"/a/");
+        assert_eq!(
+            usage_prefixes(format!("/a/{}/b", "x".repeat(MAX_PREFIX_BYTES)).as_bytes()).1,
+            b"/a/"
+        );
     }
 }

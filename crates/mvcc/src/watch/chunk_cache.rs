@@ -65,7 +65,7 @@ pub(super) struct ChunkCache {
 
 impl ChunkCache {
     /// Returns the chunk that contains revision `from`. If it has to be loaded, it ends at `upto` or earlier.
-    pub fn read(&self, from: i64, upto: i64, history: &dyn History) -> Result<Arc<Chunk>, HistoryError> {
+    pub(crate) fn read(&self, from: i64, upto: i64, history: &dyn History) -> Result<Arc<Chunk>, HistoryError> {
         let (first, slot, upto) = self.state.lock().find(from, upto);
         // The thread that holds the lock may be waiting for the disk.
         let Some(mut chunk) = (if cold::may_wait() { Some(slot.lock()) } else { slot.try_lock() }) else {
@@ -83,7 +83,7 @@ impl ChunkCache {
     }
 
     /// Clears the cache if it was not used since the last call.
-    pub fn evict_if_idle(&self) {
+    pub(crate) fn evict_if_idle(&self) {
         let mut state = self.state.lock();
         let lookups = state.lookups;
         if std::mem::replace(&mut state.lookups_at_last_sweep, lookups) == lookups && lookups > 0 {
@@ -93,7 +93,7 @@ impl ChunkCache {
     }
 
     /// Drops all chunks, outside the lock.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let state = std::mem::take(&mut *self.state.lock());
         drop(state);
     }
@@ -177,7 +177,7 @@ impl Chunk {
 
     /// Calls `visit` for each group of `router` and each of its matching events from revision `from` on. Each group's
     /// events come in revision order.
-    pub fn matching(&self, from: i64, router: &Router, visit: &mut dyn FnMut(u32, &Arc<SharedEvent>)) {
+    pub(crate) fn matching(&self, from: i64, router: &Router, visit: &mut dyn FnMut(u32, &Arc<SharedEvent>)) {
         let first = self.events.partition_point(|event| event.revision < from);
         let events = &self.events[first..];
         if self.was_scanned.swap(true, Ordering::Relaxed) && router.len() * 16 < events.len() {

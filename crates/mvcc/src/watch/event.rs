@@ -15,25 +15,23 @@ pub(super) const FORESEEN_EVENTS: usize = 128;
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventKind {
+pub(crate) enum EventKind {
     Put,
     Delete,
 }
 
 /// The key's value before a change, for watchers with `prev_kv`.
 #[derive(Clone, Debug)]
-pub enum Previous {
+pub(crate) enum Previous {
     /// The key did not exist.
     None,
-    /// The stored `mvccpb.KeyValue`.
-    Known(Bytes),
     /// Fetched with [`History::value_before`] when a watcher needs it.
     Lookup,
 }
 
 /// One change.
 #[derive(Clone, Debug)]
-pub struct Event {
+pub(crate) struct Event {
     pub kind: EventKind,
     pub key: Bytes,
     /// The stored `mvccpb.KeyValue`. A tombstone has only the key; encoding the event adds its mod revision.
@@ -43,18 +41,18 @@ pub struct Event {
 
 /// The changes of one write transaction, in order.
 #[derive(Clone, Debug)]
-pub struct TxnEvents {
+pub(crate) struct TxnEvents {
     pub revision: i64,
     pub events: Vec<Event>,
 }
 
 /// Field tags of `mvccpb.Event` and `mvccpb.KeyValue`, with their wire types.
 mod tag {
-    pub const EVENT_TYPE: u8 = 1 << 3;
-    pub const EVENT_KV: u8 = 2 << 3 | 2;
-    pub const EVENT_PREV_KV: u8 = 3 << 3 | 2;
-    pub const KV_KEY: u8 = 1 << 3 | 2;
-    pub const KV_MOD_REVISION: u8 = 3 << 3;
+    pub(crate) const EVENT_TYPE: u8 = 1 << 3;
+    pub(crate) const EVENT_KV: u8 = 2 << 3 | 2;
+    pub(crate) const EVENT_PREV_KV: u8 = 3 << 3 | 2;
+    pub(crate) const KV_KEY: u8 = 1 << 3 | 2;
+    pub(crate) const KV_MOD_REVISION: u8 = 3 << 3;
 }
 
 /// An event with its revision, shared by the watch history and the queues that have yet to send it.
@@ -67,7 +65,7 @@ pub(super) struct SharedEvent {
 }
 
 impl SharedEvent {
-    pub fn new(revision: i64, mut event: Event) -> SharedEvent {
+    pub(crate) fn new(revision: i64, mut event: Event) -> SharedEvent {
         // The key may be a slice of a request buffer, which the event would keep alive. Use the copy in `kv` instead.
         let start = message_len(event.key.len()) - event.key.len();
         if event.kv.get(start..start + event.key.len()) == Some(&event.key[..]) {
@@ -82,21 +80,20 @@ impl SharedEvent {
     }
 
     /// The approximate size in memory and on the wire, in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.event.key.len() + self.event.kv.len() + 64
     }
 
     /// The encoded `mvccpb.Event` without `prev_kv`.
-    pub fn plain(&self) -> Bytes {
+    pub(crate) fn plain(&self) -> Bytes {
         cached(&self.plain, || self.encode(None))
     }
 
     /// The encoded `mvccpb.Event` with `prev_kv`, if the key had a value and that is still readable.
-    pub fn with_previous(&self, history: &dyn History) -> Result<Bytes, HistoryError> {
+    pub(crate) fn with_previous(&self, history: &dyn History) -> Result<Bytes, HistoryError> {
         let previous = match &self.event.previous {
             _ if self.with_previous.get().is_some() => None,
             Previous::None => None,
-            Previous::Known(previous) => Some(previous.clone()),
             Previous::Lookup => history.checked_value_before(&self.event.key, self.revision)?,
         };
         Ok(cached(&self.with_previous, || {
@@ -180,7 +177,7 @@ pub(super) struct EventList {
 }
 
 impl EventList {
-    pub fn new(events: Vec<Arc<SharedEvent>>) -> EventList {
+    pub(crate) fn new(events: Vec<Arc<SharedEvent>>) -> EventList {
         assert!(!events.is_empty(), "an event list must not be empty");
         let size = events.iter().map(|event| event.size()).sum();
         EventList {
@@ -193,26 +190,26 @@ impl EventList {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.events.len()
     }
 
-    pub fn first_revision(&self) -> i64 {
+    pub(crate) fn first_revision(&self) -> i64 {
         self.events[0].revision
     }
 
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.size
     }
 
-    pub fn plain(&self) -> Arc<[Bytes]> {
+    pub(crate) fn plain(&self) -> Arc<[Bytes]> {
         self.plain
             .get_or_init(|| self.events.iter().map(|event| event.plain()).collect())
             .clone()
     }
 
     /// Whether this list may wait in a queue that is over its limit. It is charged once, however many queues have it.
-    pub fn is_covered_by(&self, overflow: &Arc<Overflow>) -> bool {
+    pub(crate) fn is_covered_by(&self, overflow: &Arc<Overflow>) -> bool {
         // Another watcher may leave its encoding here too.
         self.charge.get_or_init(|| overflow.charge(2 * self.size)).is_some()
     }
@@ -230,7 +227,7 @@ impl EventList {
 
     /// Events at or below `compacted` get no `prev_kv`, because the revision before them is compacted. A cold value is
     /// read together with the following ones, also those of the lists that are sent `later`.
-    pub fn with_previous(
+    pub(crate) fn with_previous(
         &self,
         history: &dyn History,
         compacted: i64,

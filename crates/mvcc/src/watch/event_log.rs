@@ -31,7 +31,7 @@ pub(super) struct EventLog {
 }
 
 impl EventLog {
-    pub fn new(revision: i64) -> EventLog {
+    pub(crate) fn new(revision: i64) -> EventLog {
         EventLog {
             txns: VecDeque::new(),
             evicted_to: revision,
@@ -41,16 +41,16 @@ impl EventLog {
     }
 
     /// The newest revision.
-    pub fn head(&self) -> i64 {
+    pub(crate) fn head(&self) -> i64 {
         self.head
     }
 
     /// All events after this revision are in memory.
-    pub fn evicted_to(&self) -> i64 {
+    pub(crate) fn evicted_to(&self) -> i64 {
         self.evicted_to
     }
 
-    pub fn append(&mut self, txn: TxnEvents) {
+    pub(crate) fn append(&mut self, txn: TxnEvents) {
         let TxnEvents { revision, events } = txn;
         assert!(revision > self.head, "events of revision {revision} after those of {}", self.head);
         let events: Vec<_> = events
@@ -69,7 +69,7 @@ impl EventLog {
     /// Evicts routed transactions, even the newest one, while the size exceeds `MAX_ROUTED_BYTES`. Also evicts
     /// compacted ones: no watcher may read them, and they fragment the memory that the compaction frees. Returns them,
     /// so that the caller can drop them outside the lock.
-    pub fn release(&mut self, routed: i64, compacted: i64) -> Vec<Arc<LoggedTxn>> {
+    pub(crate) fn release(&mut self, routed: i64, compacted: i64) -> Vec<Arc<LoggedTxn>> {
         let mut released = Vec::new();
         while let Some(txn) = self.txns.front()
             && txn.revision <= routed
@@ -88,7 +88,7 @@ impl EventLog {
     }
 
     /// Returns up to `max_txns` transactions from revision `from` on, and stops once they reach `max_bytes`.
-    pub fn read(&self, from: i64, max_txns: usize, max_bytes: usize) -> Vec<Arc<LoggedTxn>> {
+    pub(crate) fn read(&self, from: i64, max_txns: usize, max_bytes: usize) -> Vec<Arc<LoggedTxn>> {
         assert!(from > self.evicted_to, "revision was evicted from the watch history");
         // Most reads want the newest transactions. Guess the position, because a binary search would miss the CPU cache
         // a dozen times.

@@ -56,7 +56,7 @@ pub(super) struct Filters {
 }
 
 impl Filters {
-    pub fn allow(self, event: &SharedEvent) -> bool {
+    pub(crate) fn allow(self, event: &SharedEvent) -> bool {
         match event.event.kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -98,7 +98,7 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub fn item(&self, list: &Arc<EventList>, revision: i64) -> EventsItem {
+    pub(crate) fn item(&self, list: &Arc<EventList>, revision: i64) -> EventsItem {
         EventsItem {
             watch_id: self.id,
             revision,
@@ -149,7 +149,7 @@ pub struct WatchHub {
 impl WatchHub {
     /// Creates a hub for a store with this `revision` and `compact_revision`. Responses larger than `max_request_bytes`
     /// (`--max-request-bytes`) plus 512 KiB are fragmented for watchers that allow it.
-    pub fn new(revision: i64, compact_revision: i64, max_request_bytes: usize) -> Arc<WatchHub> {
+    pub(crate) fn new(revision: i64, compact_revision: i64, max_request_bytes: usize) -> Arc<WatchHub> {
         Arc::new(WatchHub {
             event_log: Mutex::new(EventLog::new(revision)),
             state: Mutex::new(State {
@@ -172,7 +172,7 @@ impl WatchHub {
 
     /// Appends the events of one write transaction to the watch history. The applier calls this in revision order, once
     /// [`super::History`] can read the events and before the client gets its response.
-    pub fn append(&self, txn: TxnEvents) {
+    pub(crate) fn append(&self, txn: TxnEvents) {
         self.event_log.lock().append(txn);
     }
 
@@ -220,7 +220,7 @@ impl WatchHub {
 
     /// Announces a compaction, before it deletes anything. Watchers that still need events below `revision` will be
     /// cancelled.
-    pub fn compacted(&self, revision: i64) {
+    pub(crate) fn compacted(&self, revision: i64) {
         self.compacted.fetch_max(revision, Ordering::SeqCst);
     }
 
@@ -401,14 +401,14 @@ pub(super) struct FilteredLists {
 }
 
 impl FilteredLists {
-    pub fn reset<'e>(&mut self, events: impl Iterator<Item = &'e Arc<SharedEvent>>) {
+    pub(crate) fn reset<'e>(&mut self, events: impl Iterator<Item = &'e Arc<SharedEvent>>) {
         self.events.clear();
         self.events.extend(events.cloned());
         self.by_filter = Default::default();
     }
 
     /// The events that pass the filters, or `None` if there are none.
-    pub fn passing(&mut self, filters: Filters) -> Option<&Arc<EventList>> {
+    pub(crate) fn passing(&mut self, filters: Filters) -> Option<&Arc<EventList>> {
         let list = self.by_filter[filters.index()].get_or_insert_with(|| {
             let passing: Vec<_> = self.events.iter().filter(|event| filters.allow(event)).cloned().collect();
             (!passing.is_empty()).then(|| Arc::new(EventList::new(passing)))

@@ -5,8 +5,7 @@
 //! fixed seed, so simulations are deterministic.
 
 use bytes::Bytes;
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 /// The end of a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,7 +16,7 @@ pub(super) enum UpperBound {
 }
 
 impl UpperBound {
-    pub fn is_above(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_above(&self, key: &[u8]) -> bool {
         match self {
             UpperBound::Before(end) => end.as_ref() > key,
             UpperBound::Unbounded => true,
@@ -60,7 +59,7 @@ impl Default for IntervalTree {
 
 impl IntervalTree {
     /// Calls `visit` with the value of every range that contains `key`.
-    pub fn stab(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
+    pub(crate) fn stab(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         self.stab_subtree(self.root, key, visit);
     }
 
@@ -84,7 +83,7 @@ impl IntervalTree {
     }
 
     /// The value of exactly this range.
-    pub fn get(&self, from: &Bytes, until: &UpperBound) -> Option<u32> {
+    pub(crate) fn get(&self, from: &Bytes, until: &UpperBound) -> Option<u32> {
         let mut at = self.root;
         while at != NONE {
             let node = &self.nodes[at as usize];
@@ -98,7 +97,7 @@ impl IntervalTree {
     }
 
     /// Adds a range, which must not be in the tree.
-    pub fn insert(&mut self, from: Bytes, until: UpperBound, value: u32) {
+    pub(crate) fn insert(&mut self, from: Bytes, until: UpperBound, value: u32) {
         let priority = self.rng.next_u64();
         let (left, right) = self.split(self.root, &from, &until);
         let node = Node {
@@ -126,7 +125,7 @@ impl IntervalTree {
     }
 
     /// Removes a range, which must be in the tree.
-    pub fn remove(&mut self, from: &Bytes, until: &UpperBound) {
+    pub(crate) fn remove(&mut self, from: &Bytes, until: &UpperBound) {
         self.root = self.remove_from_subtree(self.root, from, until);
     }
 

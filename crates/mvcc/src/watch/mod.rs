@@ -43,17 +43,15 @@ use bytes::Bytes;
 
 use crate::index::KeyRange;
 
-pub use event::{Event, EventKind, Previous, TxnEvents};
-pub use hub::{WatchHub, WatchMetrics};
-pub use response::{Events, RawWatchResponse};
+pub(crate) use event::{Event, EventKind, Previous, TxnEvents};
+pub use hub::WatchHub;
+pub use response::RawWatchResponse;
 pub use stream::{Polled, WatchStream};
 
 /// The watch ID of responses that refer to no watcher, or to all watchers of a stream.
 pub const NO_WATCHER: i64 = -1;
 /// The minimum of `--watch-progress-notify-interval`.
-pub const SHORTEST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// Default of `--watch-progress-notify-interval`.
-pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const SHORTEST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Read access to stored revisions, for lagging watchers and for `prev_kv`.
 pub trait History {

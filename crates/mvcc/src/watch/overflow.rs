@@ -15,7 +15,7 @@ pub(super) struct Overflow {
 pub(super) struct Charge(Arc<Overflow>, usize);
 
 impl Overflow {
-    pub fn charge(self: &Arc<Overflow>, bytes: usize) -> Option<Box<Charge>> {
+    pub(crate) fn charge(self: &Arc<Overflow>, bytes: usize) -> Option<Box<Charge>> {
         let charge = Charge(self.clone(), bytes);
         (self.used.fetch_add(bytes, Relaxed) + bytes <= self.limit.load(Relaxed)).then(|| Box::new(charge))
     }

@@ -70,7 +70,7 @@ impl State {
 }
 
 impl Queue {
-    pub fn new(wake: Arc<dyn Fn() + Send + Sync>) -> Queue {
+    pub(crate) fn new(wake: Arc<dyn Fn() + Send + Sync>) -> Queue {
         Queue {
             state: Mutex::default(),
             wake,
@@ -80,7 +80,7 @@ impl Queue {
     }
 
     /// Queues events. Returns true if the caller must wake the stream.
-    pub fn push_events(&self, item: EventsItem, overflow: &Arc<Overflow>) -> Result<bool, Full> {
+    pub(crate) fn push_events(&self, item: EventsItem, overflow: &Arc<Overflow>) -> Result<bool, Full> {
         let mut state = self.state.lock();
         let has_room =
             state.bytes < MAX_BYTES || state.responses < MAX_LARGE_RESPONSES && item.list.is_covered_by(overflow);
@@ -93,18 +93,18 @@ impl Queue {
 
     /// Queues the events of a catch-up step, ignoring the limits. The queue was empty before the step, and the stream
     /// is being polled.
-    pub fn push_catch_up(&self, item: EventsItem) {
+    pub(crate) fn push_catch_up(&self, item: EventsItem) {
         self.state.lock().push(item);
     }
 
     /// Queues a control response. Returns true if the caller must wake the stream.
-    pub fn push(&self, response: RawWatchResponse) -> bool {
+    pub(crate) fn push(&self, response: RawWatchResponse) -> bool {
         let mut state = self.state.lock();
         state.items.push_back((Item::Control(Box::new(response)), 0));
         !std::mem::replace(&mut state.woken, true)
     }
 
-    pub fn push_progress(&self, watch_id: i64, revision: i64) -> bool {
+    pub(crate) fn push_progress(&self, watch_id: i64, revision: i64) -> bool {
         self.push(RawWatchResponse {
             watch_id,
             revision,
@@ -112,7 +112,7 @@ impl Queue {
         })
     }
 
-    pub fn push_rejection(&self, revision: i64, reason: &str) -> bool {
+    pub(crate) fn push_rejection(&self, revision: i64, reason: &str) -> bool {
         let cancel_reason = reason.to_owned();
         self.push(RawWatchResponse {
             watch_id: NO_WATCHER,
@@ -125,13 +125,13 @@ impl Queue {
     }
 
     /// Requests a poll without queuing anything. Returns true if the caller must wake the stream.
-    pub fn request_wake(&self) -> bool {
+    pub(crate) fn request_wake(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().woken, true)
     }
 
     /// Takes up to `max_items` items, and stops once they reach `max_bytes`. Returns `None` if the queue is empty and
     /// no watcher lags. The next push then wakes the stream.
-    pub fn take(&self, max_items: usize, max_bytes: usize) -> Option<Vec<Item>> {
+    pub(crate) fn take(&self, max_items: usize, max_bytes: usize) -> Option<Vec<Item>> {
         let mut state = self.state.lock();
         let (mut taken, mut size) = (Vec::new(), 0);
         while taken.len() < max_items && size < max_bytes {
@@ -151,7 +151,7 @@ impl Queue {
     }
 
     /// Returns taken items to the front. Their bytes, those of one poll, no longer count.
-    pub fn put_back(&self, items: impl DoubleEndedIterator<Item = Item>) {
+    pub(crate) fn put_back(&self, items: impl DoubleEndedIterator<Item = Item>) {
         let mut state = self.state.lock();
         for item in items.rev() {
             state.responses += usize::from(matches!(item, Item::Events(_)));
@@ -160,7 +160,7 @@ impl Queue {
     }
 
     /// The next lists that are sent with previous values: those of the `taken` items, and then the queued ones.
-    pub fn lists_with_previous(&self, taken: &[Item]) -> Vec<Arc<EventList>> {
+    pub(crate) fn lists_with_previous(&self, taken: &[Item]) -> Vec<Arc<EventList>> {
         let state = self.state.lock();
         let items = taken.iter().chain(state.items.iter().map(|(item, _)| item)).take(FORESEEN_EVENTS);
         let list_of = |item: &Item| match item {
@@ -171,13 +171,13 @@ impl Queue {
     }
 
     /// Whether one of the first `max_items` items needs more previous values than one group of reads fetches.
-    pub fn has_long_lookup(&self, max_items: usize) -> bool {
+    pub(crate) fn has_long_lookup(&self, max_items: usize) -> bool {
         let is_long = |item: &Item| matches!(item, Item::Events(it) if it.prev_kv && it.list.len() > FORESEEN_EVENTS);
         self.state.lock().items.iter().take(max_items).any(|(item, _)| is_long(item))
     }
 
     /// Empties the queue, and returns the number of events that it held.
-    pub fn drain(&self) -> u64 {
+    pub(crate) fn drain(&self) -> u64 {
         let items = std::mem::take(&mut self.state.lock().items);
         let events = items.iter().map(|(item, _)| {
             if let Item::Events(events) = item {
@@ -190,18 +190,18 @@ impl Queue {
     }
 
     /// The watcher and first revision of the oldest waiting events.
-    pub fn oldest_events(&self) -> Option<(i64, i64)> {
+    pub(crate) fn oldest_events(&self) -> Option<(i64, i64)> {
         self.state.lock().items.iter().find_map(|(item, _)| match item {
             Item::Events(item) => Some((item.watch_id, item.list.first_revision())),
             Item::Control(_) => None,
         })
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.state.lock().items.len()
     }
 
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         (self.wake)();
     }
 }

@@ -44,14 +44,14 @@ impl From<Arc<[Bytes]>> for Events {
 
 /// Field tags of `WatchResponse`, with their wire types.
 mod tag {
-    pub const HEADER: u8 = 1 << 3 | 2;
-    pub const WATCH_ID: u8 = 2 << 3;
-    pub const CREATED: u8 = 3 << 3;
-    pub const CANCELED: u8 = 4 << 3;
-    pub const COMPACT_REVISION: u8 = 5 << 3;
-    pub const CANCEL_REASON: u8 = 6 << 3 | 2;
-    pub const FRAGMENT: u8 = 7 << 3;
-    pub const EVENTS: u8 = 11 << 3 | 2;
+    pub(crate) const HEADER: u8 = 1 << 3 | 2;
+    pub(crate) const WATCH_ID: u8 = 2 << 3;
+    pub(crate) const CREATED: u8 = 3 << 3;
+    pub(crate) const CANCELED: u8 = 4 << 3;
+    pub(crate) const COMPACT_REVISION: u8 = 5 << 3;
+    pub(crate) const CANCEL_REASON: u8 = 6 << 3 | 2;
+    pub(crate) const FRAGMENT: u8 = 7 << 3;
+    pub(crate) const EVENTS: u8 = 11 << 3 | 2;
 }
 
 impl RawWatchResponse {

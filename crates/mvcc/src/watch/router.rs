@@ -22,14 +22,14 @@ pub(super) struct Target {
 
 impl Target {
     /// Whether the target contains `key`. Requires `key >= self.key`.
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match &self.until {
             None => key == self.key.as_ref(),
             Some(until) => until.is_above(key),
         }
     }
 
-    pub fn range(&self) -> KeyRange<'_> {
+    pub(crate) fn range(&self) -> KeyRange<'_> {
         let until = match &self.until {
             None => Until::Single,
             Some(UpperBound::Unbounded) => Until::Unbounded,
@@ -39,7 +39,7 @@ impl Target {
     }
 
     /// The `range_end` of a request for this target.
-    pub fn range_end(&self) -> Bytes {
+    pub(crate) fn range_end(&self) -> Bytes {
         match &self.until {
             None => Bytes::new(),
             Some(UpperBound::Unbounded) => Bytes::from_static(&[0]),
@@ -72,7 +72,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub fn insert(&mut self, target: &Target, member: u32) {
+    pub(crate) fn insert(&mut self, target: &Target, member: u32) {
         let group = self.find(target).unwrap_or_else(|| self.create_group(target));
         let members = &mut self.groups.at_mut(group).members;
         let position = u32::try_from(members.len()).expect("group size fits in u32");
@@ -98,7 +98,7 @@ impl Router {
     }
 
     /// Removes a member, which must be present.
-    pub fn remove(&mut self, member: u32) {
+    pub(crate) fn remove(&mut self, member: u32) {
         let Location { group, position } = self.locations[member as usize];
         let members = &mut self.groups.at_mut(group).members;
         assert_eq!(members.swap_remove(position as usize), member, "the watcher is in the router");
@@ -132,24 +132,24 @@ impl Router {
     }
 
     /// Calls `visit` with every group that matches `key`.
-    pub fn groups_of(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
+    pub(crate) fn groups_of(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         if let Some(group) = self.keys.get(key) {
             visit(*group);
         }
         self.ranges.stab(key, visit);
     }
 
-    pub fn members(&self, group: u32) -> &[u32] {
+    pub(crate) fn members(&self, group: u32) -> &[u32] {
         &self.groups.at(group).members
     }
 
     /// The number of groups.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.groups.len()
     }
 
     /// All groups with their targets.
-    pub fn groups(&self) -> impl Iterator<Item = (u32, &Target)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (u32, &Target)> {
         self.groups.iter().map(|(number, group)| (number, &group.target))
     }
 }

@@ -7,11 +7,11 @@ pub(super) mod accesses {
 
     thread_local!(static ACCESSES: Cell<usize> = const { Cell::new(0) });
 
-    pub fn record() {
+    pub(crate) fn record() {
         ACCESSES.set(ACCESSES.get() + 1);
     }
 
-    pub fn take() -> usize {
+    pub(crate) fn take() -> usize {
         ACCESSES.take()
     }
 }
@@ -32,11 +32,11 @@ impl<T> Default for Slots<T> {
 }
 
 impl<T> Slots<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    pub fn insert(&mut self, value: T) -> u32 {
+    pub(crate) fn insert(&mut self, value: T) -> u32 {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("more than 2^32 slots")
@@ -46,7 +46,7 @@ impl<T> Slots<T> {
     }
 
     /// Panics if the slot is empty.
-    pub fn remove(&mut self, slot: u32) -> T {
+    pub(crate) fn remove(&mut self, slot: u32) -> T {
         let value = self.slots[slot as usize].take().expect("removing from an empty slot");
         self.free.push(slot);
         if self.len() == 0 {
@@ -56,34 +56,34 @@ impl<T> Slots<T> {
         value
     }
 
-    pub fn get(&self, slot: u32) -> Option<&T> {
+    pub(crate) fn get(&self, slot: u32) -> Option<&T> {
         #[cfg(test)]
         accesses::record();
         self.slots.get(slot as usize)?.as_ref()
     }
 
     /// Panics if the slot is empty.
-    pub fn at(&self, slot: u32) -> &T {
+    pub(crate) fn at(&self, slot: u32) -> &T {
         #[cfg(test)]
         accesses::record();
         self.slots[slot as usize].as_ref().expect("slot is empty")
     }
 
     /// Panics if the slot is empty.
-    pub fn at_mut(&mut self, slot: u32) -> &mut T {
+    pub(crate) fn at_mut(&mut self, slot: u32) -> &mut T {
         #[cfg(test)]
         accesses::record();
         self.slots[slot as usize].as_mut().expect("slot is empty")
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.slots
             .iter()
             .enumerate()
             .filter_map(|(at, slot)| Some((at as u32, slot.as_ref()?)))
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut T)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut T)> {
         self.slots
             .iter_mut()
             .enumerate()

@@ -22,9 +22,9 @@ const POLL_RESPONSES: usize = 256;
 
 /// etcd's messages for rejected create requests.
 mod rejection {
-    pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-    pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-    pub const NEGATIVE_REVISION: &str = "etcdserver: mvcc: required revision has been compacted";
+    pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+    pub(crate) const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
+    pub(crate) const NEGATIVE_REVISION: &str = "etcdserver: mvcc: required revision has been compacted";
 }
 
 /// The result of [`WatchStream::poll`].

@@ -62,7 +62,7 @@ impl ConnectionLimiter {
 
     /// Acquires a slot for a new connection. At the limit, evicts the oldest evictable connection, or, if there is
     /// none, waits until a connection closes.
-    pub async fn take(&self) -> ConnectionSlot {
+    pub(crate) async fn take(&self) -> ConnectionSlot {
         loop {
             let freed = self.shared.freed.notified();
             {
@@ -85,7 +85,7 @@ impl ConnectionLimiter {
     }
 
     /// Evicts the oldest evictable connection, if there is one.
-    pub fn evict_oldest(&self) {
+    pub(crate) fn evict_oldest(&self) {
         self.shared.state.lock().evictable.pop_first();
     }
 }
@@ -100,7 +100,7 @@ pub struct ConnectionSlot {
 impl ConnectionSlot {
     /// Runs a connection's handshake, and returns `None` if the connection is evicted meanwhile. Afterwards it cannot
     /// be evicted, except from a [`ConnectionLimiter::evicting`] pool.
-    pub async fn run_evictable<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn run_evictable<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let done = tokio::select! {
             biased;
             done = work => done,

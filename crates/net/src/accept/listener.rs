@@ -31,7 +31,7 @@ enum Kind {
 }
 
 /// An accepted socket that is not registered with a runtime, so that it can move to any thread.
-pub enum Accepted {
+pub(crate) enum Accepted {
     Tcp(TcpStream, SocketAddr),
     Unix(UnixStream),
 }
@@ -110,7 +110,8 @@ impl Listener {
     }
 
     /// `None` for a Unix socket.
-    pub fn local_address(&self) -> Option<SocketAddr> {
+    #[cfg(test)]
+    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
         match &self.0 {
             Kind::Tcp(listener) => listener.local_addr().ok(),
             Kind::Unix { .. } => None,
@@ -196,7 +197,7 @@ fn bind(address: SocketAddr, only_v6: bool, reuse_port: bool) -> io::Result<TcpL
     socket.bind(&address.into())?;
     // Accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)), which saves system calls per connection.
     socket.set_tcp_nodelay(true)?;
-    dial::net::keep_alive::enable_keep_alive(&socket)?;
+    dial::enable_keep_alive(&socket)?;
     socket.set_nonblocking(true)?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())

@@ -22,7 +22,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
 use crate::tls::{self, ClientIdentity, ServerTls};
-pub use limiter::{ConnectionLimiter, ConnectionSlot};
+pub use limiter::ConnectionLimiter;
+pub(crate) use limiter::ConnectionSlot;
 use listener::Accepted;
 pub use listener::Listener;
 use rejections::{Cause, Rejection};
@@ -30,7 +31,7 @@ pub use rejections::{observe_rejections, rejected_certificates};
 pub use stream::Stream;
 
 /// etcd's `tlsHandshakeTimeout`. Also limits protocol detection, counted from the first byte.
-pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 /// The backoff after a failed accept doubles from this up to the maximum, as in Go's servers.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

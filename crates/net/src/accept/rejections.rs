@@ -68,8 +68,8 @@ pub(super) enum Cause {
 
 impl Rejection {
     /// The handshake itself failed, so only the error is known.
-    pub fn in_handshake(error: io::Error) -> Rejection {
-        let reason = tls::reason(&error);
+    pub(crate) fn in_handshake(error: io::Error) -> Rejection {
+        let reason = tls::failure_reason(&error);
         Rejection {
             server_name: String::new(),
             identity: None,
@@ -82,7 +82,7 @@ impl Rejection {
         }
     }
 
-    pub fn report(&self, endpoint: &'static str, address: Option<SocketAddr>) {
+    pub(crate) fn report(&self, endpoint: &'static str, address: Option<SocketAddr>) {
         if self.cause == Cause::Certificate {
             let (mut streaks, now) = (BAD_CERTIFICATES.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
             let earlier = streaks.get(endpoint);

@@ -52,7 +52,7 @@ impl Stream {
     ///
     /// # Errors
     /// The read fails.
-    pub async fn peek(&mut self) -> io::Result<bool> {
+    pub(crate) async fn peek(&mut self) -> io::Result<bool> {
         if self.peeked == 0 {
             self.peeked = self.carrier.read(&mut self.head).await?;
         }
@@ -63,7 +63,7 @@ impl Stream {
     ///
     /// # Errors
     /// A read fails.
-    pub async fn detect_protocol(&mut self) -> io::Result<bool> {
+    pub(crate) async fn detect_protocol(&mut self) -> io::Result<bool> {
         while self.peeked < self.head.len() && self.head[..self.peeked] == PREFACE_START[..self.peeked] {
             match self.carrier.read(&mut self.head[self.peeked..]).await? {
                 0 => return Ok(false),

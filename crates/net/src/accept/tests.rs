@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 fn tls() -> Arc<ServerTls> {
     let dir = tempfile::tempdir().unwrap();
-    let (cert_file, key_file) = tls::auto::certificate(dir.path(), &["127.0.0.1".to_owned()], 1).unwrap();
+    let (cert_file, key_file) = tls::auto::auto_certificate(dir.path(), &["127.0.0.1".to_owned()], 1).unwrap();
     let settings = TlsSettings {
         cert_file,
         key_file,

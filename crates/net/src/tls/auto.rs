@@ -33,7 +33,7 @@ pub enum AutoTlsError {
 ///
 /// # Errors
 /// See [`AutoTlsError`]. The caller must not start its listeners.
-pub fn certificate(directory: &Path, hosts: &[String], years: u64) -> Result<(String, String), AutoTlsError> {
+pub fn auto_certificate(directory: &Path, hosts: &[String], years: u64) -> Result<(String, String), AutoTlsError> {
     if years == 0 {
         log::warn("cannot generate cert", &[error_field(&AutoTlsError::Validity)]);
         return Err(AutoTlsError::Validity);

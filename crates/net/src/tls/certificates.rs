@@ -1,7 +1,7 @@
 //! A member's certificates and keys, which are reloaded at a handshake if their files have changed.
 
 use super::TlsError;
-use dial::tls::reloading::ReloadingPair;
+use dial::ReloadingPair;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::aws_lc_rs;

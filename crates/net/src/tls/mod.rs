@@ -4,7 +4,7 @@
 //! Callers own the sockets. A listener handshakes with [`ServerTls::config`], then calls [`ServerTls::admit`]. Outgoing
 //! connections use [`ClientTls::config`].
 
-pub mod auto;
+pub(crate) mod auto;
 mod certificates;
 mod identity;
 mod names;
@@ -12,18 +12,16 @@ mod outbound;
 mod reasons;
 mod sni;
 
-pub use identity::ClientIdentity;
-pub use names::check_source_address;
+pub(crate) use identity::ClientIdentity;
 pub(crate) use names::verify_source_address;
 pub use outbound::{ClientTls, Trust};
-pub use reasons::reason;
+pub use reasons::failure_reason;
 pub(crate) use sni::HelloFilter;
 
 use certificates::ReloadingCertificate;
 use compat::errno;
 use compat::strconv::quote;
-use dial::tls::reloading::FileStamp;
-use dial::tls::{Authorities, CertVerifier, FileError};
+use dial::{Authorities, CertVerifier, FileError, FileStamp};
 use names::AllowedNames;
 use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -243,7 +241,10 @@ impl ServerTls {
     ///
     /// # Errors
     /// A certificate is revoked or cannot be parsed, or the CRL is unreadable, which rejects every certificate.
-    pub fn admit(&self, certificates: Option<&[CertificateDer<'_>]>) -> Result<Option<ClientIdentity>, TlsError> {
+    pub(crate) fn admit(
+        &self,
+        certificates: Option<&[CertificateDer<'_>]>,
+    ) -> Result<Option<ClientIdentity>, TlsError> {
         let Some((first, _)) = certificates.and_then(<[_]>::split_first) else {
             return Ok(None);
         };
@@ -319,7 +320,7 @@ fn warn_ca_reload_failed(file: &str, error: &TlsError) {
 ///
 /// # Errors
 /// A file is not set, unreadable or mismatched. The message is Go's.
-pub fn check_files(settings: &TlsSettings) -> Result<(), TlsError> {
+pub(crate) fn check_files(settings: &TlsSettings) -> Result<(), TlsError> {
     let TlsSettings {
         cert_file,
         key_file,

@@ -2,7 +2,7 @@
 
 use super::{ClientIdentity, TlsError, TlsSettings};
 use compat::strconv::quote;
-use dial::tls::Rule;
+use dial::Rule;
 use futures_util::future::{BoxFuture, select_ok};
 use rustls::{CertificateError, Error};
 use std::net::IpAddr;
@@ -58,19 +58,11 @@ impl Rule for AllowedNames {
     }
 }
 
-/// Checks that a peer certificate's SANs, if it has any, match the source address `from`. Blocks on DNS lookups, so it
-/// must not run on a latency-sensitive thread.
+/// Checks that a peer certificate's SANs, if it has any, match the source address `from`. The lookups run concurrently,
+/// so that a slow one delays no match.
 ///
 /// # Errors
 /// No SAN matches. The message is Go's.
-pub fn check_source_address(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    runtime
-        .map_err(|error| error.to_string())?
-        .block_on(verify_source_address(identity, from))
-}
-
-/// [`check_source_address`] without blocking. The lookups run concurrently, so that a slow one delays no match.
 pub(crate) async fn verify_source_address(identity: &ClientIdentity, from: IpAddr) -> Result<(), String> {
     let from = from.to_canonical();
     if identity.addresses.is_empty() && identity.dns_names.is_empty()
@@ -88,7 +80,7 @@ pub(crate) async fn verify_source_address(identity: &ClientIdentity, from: IpAdd
         wildcards.iter().any(|name| found.ends_with(&name[1..])) || names.iter().any(|name| *name == found)
     };
     let reverse = async {
-        let found = dial::net::names_of(from)
+        let found = dial::names_of(from)
             .await
             .map_err(|error| Some(format!("lookup {from}: {error}")))?;
         found.iter().any(is_named).then_some(()).ok_or(None)

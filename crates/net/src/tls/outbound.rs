@@ -3,8 +3,7 @@
 use super::certificates::ReloadingCertificate;
 use super::names::AllowedNames;
 use super::{TlsError, TlsSettings, provider, versions, warn_ca_reload_failed};
-use dial::tls::reloading::FileStamp;
-use dial::tls::{Authorities, CertVerifier, InsecureServerVerifier};
+use dial::{Authorities, CertVerifier, FileStamp, InsecureServerVerifier};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
@@ -61,7 +60,7 @@ impl ClientTls {
 
     /// The configuration for a new connection. Reloads the CA file if it has changed, and keeps the previous CAs if it
     /// is unusable.
-    pub fn config(&self) -> Arc<ClientConfig> {
+    pub(crate) fn config(&self) -> Arc<ClientConfig> {
         let mut current = self.current.lock();
         let ca_stamp = FileStamp::of(&self.settings.trusted_ca_file);
         if current.ca_stamp != ca_stamp {

@@ -37,7 +37,7 @@ fn handshake(
     let name = ServerName::try_from(host.to_owned()).unwrap();
     let mut client = ClientConnection::new(client.config(), name).unwrap();
     let (mut server_error, mut client_error) = (None, None);
-    let text = |error: rustls::Error| reason(&std::io::Error::other(error));
+    let text = |error: rustls::Error| failure_reason(&std::io::Error::other(error));
     for _ in 0..10 {
         let mut wire = Vec::new();
         client.write_tls(&mut wire).unwrap();
@@ -187,7 +187,7 @@ fn changed_files_are_reloaded() {
 #[test]
 fn auto_tls_certificates_need_verification_disabled() {
     let directory = tempfile::tempdir().unwrap();
-    let (cert_file, key_file) = auto::certificate(directory.path(), &["10.1.2.3".to_owned()], 1).unwrap();
+    let (cert_file, key_file) = auto::auto_certificate(directory.path(), &["10.1.2.3".to_owned()], 1).unwrap();
     let settings = TlsSettings {
         cert_file,
         key_file,
@@ -201,30 +201,40 @@ fn auto_tls_certificates_need_verification_disabled() {
     assert!(handshake(&server, &verifying, "10.1.2.3").1.is_err());
 }
 
-#[test]
-fn sans_must_match_the_source_address() {
+#[tokio::test]
+async fn sans_must_match_the_source_address() {
     let identity = |names: &[&str], addresses: &[&str]| ClientIdentity {
         dns_names: names.iter().map(|name| (*name).to_owned()).collect(),
         addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
         ..ClientIdentity::default()
     };
     let local: IpAddr = "127.0.0.1".parse().unwrap();
-    assert_eq!(check_source_address(&identity(&[], &[]), local), Ok(()));
-    assert_eq!(check_source_address(&identity(&[], &["10.0.0.1", "127.0.0.1"]), local), Ok(()));
+    assert_eq!(names::verify_source_address(&identity(&[], &[]), local).await, Ok(()));
     assert_eq!(
-        check_source_address(&identity(&[], &["127.0.0.1"]), "::ffff:127.0.0.1".parse().unwrap()),
+        names::verify_source_address(&identity(&[], &["10.0.0.1", "127.0.0.1"]), local).await,
         Ok(())
     );
-    assert_eq!(check_source_address(&identity(&["localhost"], &["10.0.0.1"]), local), Ok(()));
     assert_eq!(
-        check_source_address(&identity(&[], &["10.0.0.1", "10.0.0.2"]), local).unwrap_err(),
+        names::verify_source_address(&identity(&[], &["127.0.0.1"]), "::ffff:127.0.0.1".parse().unwrap()).await,
+        Ok(())
+    );
+    assert_eq!(
+        names::verify_source_address(&identity(&["localhost"], &["10.0.0.1"]), local).await,
+        Ok(())
+    );
+    assert_eq!(
+        names::verify_source_address(&identity(&[], &["10.0.0.1", "10.0.0.2"]), local)
+            .await
+            .unwrap_err(),
         "x509: certificate is valid for 10.0.0.1, 10.0.0.2, not 127.0.0.1"
     );
     assert!(
-        check_source_address(&identity(&["*.ocalhost"], &[]), local).is_err(),
+        names::verify_source_address(&identity(&["*.ocalhost"], &[]), local).await.is_err(),
         "a wildcard matches only at a dot"
     );
-    let refused = check_source_address(&identity(&["nosuch.invalid"], &[]), local).unwrap_err();
+    let refused = names::verify_source_address(&identity(&["nosuch.invalid"], &[]), local)
+        .await
+        .unwrap_err();
     assert!(
         refused.starts_with("tls: \"127.0.0.1\" does not match any of DNSNames [\"nosuch.invalid\"]"),
         "{refused}"

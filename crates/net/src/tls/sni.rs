@@ -77,7 +77,7 @@ pub(crate) struct HelloFilter {
 
 impl HelloFilter {
     /// Reads the next record. Returns whether the name is being hidden.
-    pub fn poll_record(
+    pub(crate) fn poll_record(
         &mut self,
         cx: &mut Context<'_>,
         source: &mut (impl AsyncRead + Unpin),
@@ -110,7 +110,7 @@ impl HelloFilter {
     }
 
     /// Reads filtered bytes into `buffer`. Returns whether the filter is finished.
-    pub fn poll_read(
+    pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         source: &mut (impl AsyncRead + Unpin),

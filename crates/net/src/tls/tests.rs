@@ -248,9 +248,9 @@ fn auto_tls_certificate_is_reused() {
     let directory = tempfile::tempdir().unwrap();
     let path: PathBuf = directory.path().join("fixtures/client");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let (cert, key) = auto::certificate(&path, &hosts, 1).unwrap();
+    let (cert, key) = auto::auto_certificate(&path, &hosts, 1).unwrap();
     let first = std::fs::read(&cert).unwrap();
-    assert_eq!(auto::certificate(&path, &hosts, 1), Ok((cert.clone(), key.clone())));
+    assert_eq!(auto::auto_certificate(&path, &hosts, 1), Ok((cert.clone(), key.clone())));
     assert_eq!(std::fs::read(&cert).unwrap(), first);
     let identity = ClientIdentity::of(&CertificateDer::from_pem_file(&cert).unwrap()).unwrap();
     assert_eq!(
@@ -266,7 +266,7 @@ fn auto_tls_certificate_is_reused() {
     })
     .unwrap();
     assert_eq!(
-        auto::certificate(&path, &hosts, 0).unwrap_err().to_string(),
+        auto::auto_certificate(&path, &hosts, 0).unwrap_err().to_string(),
         "selfSignedCertValidity is invalid,it should be greater than 0"
     );
 }

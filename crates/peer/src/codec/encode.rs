@@ -12,7 +12,7 @@ const VARINT: u8 = 0;
 const LENGTH: u8 = 2;
 
 /// The number of bytes that [`put_message`] writes.
-pub fn message_len(message: &Message) -> usize {
+pub(crate) fn message_len(message: &Message) -> usize {
     let scalars = [
         wire_type(message),
         message.to(),
@@ -31,7 +31,7 @@ pub fn message_len(message: &Message) -> usize {
 }
 
 /// Appends the protobuf encoding of `message`, without a length prefix.
-pub fn put_message(message: &Message, out: &mut BytesMut) {
+pub(crate) fn put_message(message: &Message, out: &mut BytesMut) {
     put_scalar(out, 1, wire_type(message));
     put_scalar(out, 2, message.to());
     put_scalar(out, 3, message.from());
@@ -56,7 +56,7 @@ pub fn put_message(message: &Message, out: &mut BytesMut) {
 }
 
 /// The number of bytes that [`put_entry`] writes.
-pub fn entry_len(entry: &Entry) -> usize {
+pub(crate) fn entry_len(entry: &Entry) -> usize {
     3 + encoded_len_varint(int_value(entry.r#type.unwrap_or_default()))
         + encoded_len_varint(entry.term())
         + encoded_len_varint(entry.index())
@@ -64,7 +64,7 @@ pub fn entry_len(entry: &Entry) -> usize {
 }
 
 /// Appends the protobuf encoding of `entry`, without a length prefix.
-pub fn put_entry(entry: &Entry, out: &mut BytesMut) {
+pub(crate) fn put_entry(entry: &Entry, out: &mut BytesMut) {
     put_scalar(out, 1, int_value(entry.r#type.unwrap_or_default()));
     put_scalar(out, 2, entry.term());
     put_scalar(out, 3, entry.index());

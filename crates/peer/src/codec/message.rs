@@ -17,7 +17,7 @@ pub fn put_stream_message(message: &Message, out: &mut BytesMut) {
 }
 
 /// Appends a link heartbeat: a MsgHeartbeat whose `from` and `to` are 0.
-pub fn put_link_heartbeat(out: &mut BytesMut) {
+pub(crate) fn put_link_heartbeat(out: &mut BytesMut) {
     let heartbeat = Message {
         r#type: Some(MessageType::MsgHeartbeat as i32),
         ..Message::default()
@@ -43,7 +43,7 @@ impl Default for MessageDecoder {
 
 impl MessageDecoder {
     /// Creates a decoder that rejects frames of more than `limit` bytes.
-    pub fn with_limit(limit: u64) -> MessageDecoder {
+    pub(crate) fn with_limit(limit: u64) -> MessageDecoder {
         MessageDecoder {
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
             limit,
@@ -81,12 +81,12 @@ impl MessageDecoder {
     }
 
     /// The number of bytes received after the last returned frame.
-    pub fn unread(&self) -> usize {
+    pub(crate) fn unread(&self) -> usize {
         self.buffer.len()
     }
 
     /// Returns the bytes received after the last returned frame.
-    pub fn into_rest(self) -> Bytes {
+    pub(crate) fn into_rest(self) -> Bytes {
         self.buffer.freeze()
     }
 }

@@ -7,17 +7,18 @@ mod encode;
 mod message;
 mod msgapp;
 
-pub use encode::{entry_len, message_len, put_entry, put_message};
-pub use message::{MessageDecoder, put_link_heartbeat, put_stream_message};
+pub(crate) use encode::{message_len, put_message};
+pub(crate) use message::put_link_heartbeat;
+pub use message::{MessageDecoder, put_stream_message};
 pub use msgapp::{MsgAppDecoder, MsgAppEncoder, put_msgapp_heartbeat};
 
 use api::pb::raftpb::{Message, MessageType, Snapshot};
 use bytes::{Bytes, BytesMut};
 
 /// Maximum size of a stream frame, in bytes.
-pub const STREAM_LIMIT: u64 = 512 * 1024 * 1024;
+pub(crate) const STREAM_LIMIT: u64 = 512 * 1024 * 1024;
 /// Maximum size of the MsgSnap that precedes a snapshot's image, in bytes.
-pub const SNAPSHOT_MESSAGE_LIMIT: u64 = 64 * 1024 * 1024;
+pub(crate) const SNAPSHOT_MESSAGE_LIMIT: u64 = 64 * 1024 * 1024;
 
 /// The wire type of a MsgProp that carries a term. A leader may restart as etcd or an earlier release while such a
 /// proposal is in flight. Those ignore an unknown type, but might forward a MsgProp to the leader of a later term.

@@ -53,7 +53,7 @@ pub(crate) struct PartsReader {
 }
 
 impl PartsReader {
-    pub async fn next(&mut self) -> Option<io::Result<Bytes>> {
+    pub(crate) async fn next(&mut self) -> Option<io::Result<Bytes>> {
         loop {
             let before = self.received.load(Ordering::Relaxed);
             return match timeout(self.idle_timeout, self.parts.recv()).await {
@@ -68,12 +68,12 @@ impl PartsReader {
 }
 
 impl Transfers {
-    pub fn received_bytes(&self) -> u64 {
+    pub(crate) fn received_bytes(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
 
     /// Ends a transfer that a leader of this term or an earlier one has not completed.
-    pub fn abandon(&self, term: u64) {
+    pub(crate) fn abandon(&self, term: u64) {
         if let Some(transfer) = self.newest.lock().as_mut().filter(|transfer| transfer.term <= term) {
             transfer.parts = None;
         }

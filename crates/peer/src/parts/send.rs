@@ -60,7 +60,7 @@ fn is_temporary(status: StatusCode) -> bool {
 
 impl<'s> PartsSender<'s> {
     /// `None` if the peer does not know this request.
-    pub async fn begin(
+    pub(crate) async fn begin(
         (shared, urls): (&'s Arc<Shared>, &'s UrlPicker),
         message: &Message,
         size: u64,
@@ -87,7 +87,7 @@ impl<'s> PartsSender<'s> {
     }
 
     /// Returns the number of bytes sent, once the peer has passed the snapshot to Raft.
-    pub async fn send(self, parts: Parts) -> Result<u64, PostError> {
+    pub(crate) async fn send(self, parts: Parts) -> Result<u64, PostError> {
         let next = AtomicUsize::new(0);
         // Several at once, so that reading, compression, the network and the receiver's disk overlap.
         let worker = || self.send_some(&parts, &next);

@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use bytes::Bytes;
-use client::Client;
-use client::channel::is_stale_token;
-use client::watch::{Ticket, Update, WatchKey, WatchSet};
+use client::{Client, Ticket, Update, WatchKey, WatchSet, is_stale_token};
 use http2::{Code, Status};
 use telemetry::metrics::Metrics;
 use tokio::sync::{mpsc, oneshot};
@@ -22,14 +20,14 @@ use crate::upstream::to_grpc_status;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-pub enum Command {
+pub(crate) enum Command {
     /// The sender learns whether the stream has watches afterwards.
     Handle(Arc<Stream>, Request, oneshot::Sender<bool>),
     /// The stream with this number has ended.
     Leave(u64),
 }
 
-pub enum Request {
+pub(crate) enum Request {
     /// A permitted request with its namespaced range, and the member's current header.
     Create(WatchCreateRequest, ResponseHeader),
     Reject(String),
@@ -62,7 +60,7 @@ struct StreamWatches {
     next_id: i64,
 }
 
-pub struct Group {
+pub(crate) struct Group {
     upstream: WatchSet,
     namespace: Option<Namespace>,
     metrics: Arc<Metrics>,
@@ -81,7 +79,7 @@ struct AwaitedProgress {
 }
 
 impl Group {
-    pub fn new(client: &Client, namespace: Option<Namespace>, metrics: Arc<Metrics>) -> Group {
+    pub(crate) fn new(client: &Client, namespace: Option<Namespace>, metrics: Arc<Metrics>) -> Group {
         Group {
             upstream: WatchSet::new(client),
             namespace,
@@ -95,7 +93,7 @@ impl Group {
     }
 
     /// Runs until the group has no stream.
-    pub async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
+    pub(crate) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         loop {
             tokio::select! {
                 command = commands.recv() => match command {

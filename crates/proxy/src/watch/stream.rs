@@ -8,7 +8,7 @@ use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::Event;
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::watch::NO_WATCH;
+use client::NO_WATCH;
 use http2::{Code, Encoded, MessageSender, Status};
 use prost::Message;
 use tokio::sync::Notify;
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 /// With more queued than this, the stream fails with `Unavailable`, so that the client reconnects and resumes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-pub struct Stream {
+pub(crate) struct Stream {
     /// Unique in this process.
     pub number: u64,
     pub responses: MessageSender,
@@ -26,18 +26,18 @@ pub struct Stream {
 
 /// The event types that a watcher receives, and whether they include `prev_kv`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EventFilter {
+pub(crate) struct EventFilter {
     pub puts: bool,
     pub deletes: bool,
     pub prev_kv: bool,
 }
 
-pub fn revision(event: &Event) -> i64 {
+pub(crate) fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// The response to a progress request.
-pub fn progress_response(header: ResponseHeader) -> WatchResponse {
+pub(crate) fn progress_response(header: ResponseHeader) -> WatchResponse {
     WatchResponse {
         header: Some(header),
         watch_id: NO_WATCH,
@@ -46,7 +46,7 @@ pub fn progress_response(header: ResponseHeader) -> WatchResponse {
 }
 
 impl EventFilter {
-    pub fn of(request: &WatchCreateRequest) -> EventFilter {
+    pub(crate) fn of(request: &WatchCreateRequest) -> EventFilter {
         let without = |kind: FilterType| !request.filters.contains(&(kind as i32));
         EventFilter {
             puts: without(FilterType::Noput),
@@ -56,7 +56,7 @@ impl EventFilter {
     }
 
     /// Encodes the matching events from revision `from` on as a partial `WatchResponse`, to be appended to a header.
-    pub fn encode(self, events: &[Event], from: i64) -> Bytes {
+    pub(crate) fn encode(self, events: &[Event], from: i64) -> Bytes {
         let wanted = |event: &&Event| {
             let kind = if event.r#type == EventType::Delete as i32 {
                 self.deletes
@@ -78,7 +78,7 @@ impl EventFilter {
 }
 
 impl Stream {
-    pub fn new(responses: MessageSender) -> Arc<Stream> {
+    pub(crate) fn new(responses: MessageSender) -> Arc<Stream> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         Arc::new(Stream {
             number: COUNT.fetch_add(1, Ordering::Relaxed),
@@ -89,7 +89,7 @@ impl Stream {
     }
 
     /// Responds to a create request that has failed.
-    pub fn reject(&self, reason: &str) {
+    pub(crate) fn reject(&self, reason: &str) {
         self.send_response(&WatchResponse {
             header: Some(ResponseHeader::default()),
             watch_id: NO_WATCH,
@@ -100,12 +100,12 @@ impl Stream {
         });
     }
 
-    pub fn send_response(&self, response: &WatchResponse) {
+    pub(crate) fn send_response(&self, response: &WatchResponse) {
         self.queue(Encoded::message(response));
     }
 
     /// Sends encoded events without copying them, so that watchers can share the bytes.
-    pub fn send_events(&self, header: ResponseHeader, watch_id: i64, events: &Bytes) {
+    pub(crate) fn send_events(&self, header: ResponseHeader, watch_id: i64, events: &Bytes) {
         let mut message = Encoded::builder();
         let head = WatchResponse {
             header: Some(header),
@@ -129,13 +129,13 @@ impl Stream {
         let _ = self.responses.send_now(message);
     }
 
-    pub fn fail(&self, status: Status) {
+    pub(crate) fn fail(&self, status: Status) {
         let _ = self.failure.set(status);
         self.failed.notify_one();
     }
 
     /// Waits for [`Stream::fail`].
-    pub async fn failure(&self) -> Status {
+    pub(crate) async fn failure(&self) -> Status {
         self.failed.notified().await;
         self.failure.get().cloned().unwrap_or_else(Status::canceled)
     }

@@ -14,14 +14,14 @@ pub struct Changer<'a> {
 }
 
 /// A validated configuration, with the progress of its members.
-pub type Changed = (Config, ProgressMap);
+pub(crate) type Changed = (Config, ProgressMap);
 
 impl Changer<'_> {
     /// Applies `change` as a simple change, or by entering or leaving a joint configuration. See [`plan`].
     ///
     /// # Errors
     /// The change is invalid for the active configuration.
-    pub fn apply(&self, change: &ConfChangeV2) -> Result<Changed, ChangeError> {
+    pub(crate) fn apply(&self, change: &ConfChangeV2) -> Result<Changed, ChangeError> {
         match plan(change)? {
             Plan::Simple => self.simple(&change.changes),
             Plan::EnterJoint { auto_leave } => self.enter_joint(auto_leave, &change.changes),

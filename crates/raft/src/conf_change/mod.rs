@@ -10,8 +10,9 @@ mod text;
 use api::pb::raftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 pub use changer::Changer;
-pub use restore::{equivalent, restore};
-pub use text::{ParseChangesError, describe_changes, parse_changes, show_changes};
+pub(crate) use restore::{equivalent, restore};
+pub use text::parse_changes;
+pub(crate) use text::show_changes;
 
 /// Why a change is rejected. The messages match Go raft's, because its test scripts print them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +54,7 @@ pub enum ChangeError {
 
 /// How a change is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plan {
+pub(crate) enum Plan {
     /// Changes at most one voter, without joint consensus.
     Simple,
     /// Enters a joint configuration. With `auto_leave`, the leader then proposes to leave it.
@@ -68,7 +69,7 @@ pub enum Plan {
 ///
 /// # Errors
 /// `ChangeError::UnknownTransition` for a transition that this version does not know.
-pub fn plan(change: &ConfChangeV2) -> Result<Plan, ChangeError> {
+pub(crate) fn plan(change: &ConfChangeV2) -> Result<Plan, ChangeError> {
     let number = change.transition.unwrap_or_default();
     let transition = ConfChangeTransition::try_from(number).map_err(|_| ChangeError::UnknownTransition(number))?;
     Ok(match (transition, change.changes.len()) {

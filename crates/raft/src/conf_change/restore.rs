@@ -10,7 +10,7 @@ use crate::progress::Tracker;
 ///
 /// # Errors
 /// No sequence of valid changes produces `state`.
-pub fn restore(tracker: &Tracker, last_index: u64, state: &ConfState) -> Result<Changed, ChangeError> {
+pub(crate) fn restore(tracker: &Tracker, last_index: u64, state: &ConfState) -> Result<Changed, ChangeError> {
     let mut tracker = tracker.emptied();
     let (outgoing, incoming) = to_changes(state);
     // Build the outgoing half first, as a simple configuration. `enter_joint` then makes it the outgoing half.
@@ -50,7 +50,7 @@ fn to_changes(state: &ConfState) -> (Vec<ConfChangeSingle>, Vec<ConfChangeSingle
 }
 
 /// Whether both describe the same configuration. Order is ignored, and an absent `auto_leave` is false.
-pub fn equivalent(one: &ConfState, other: &ConfState) -> bool {
+pub(crate) fn equivalent(one: &ConfState, other: &ConfState) -> bool {
     let sorted = |state: &ConfState| {
         let mut lists =
             [&state.voters, &state.learners, &state.voters_outgoing, &state.learners_next].map(Clone::clone);

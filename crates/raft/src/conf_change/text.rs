@@ -43,7 +43,7 @@ pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesEr
 }
 
 /// Formats changes in the syntax of [`parse_changes`].
-pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
+pub(crate) fn show_changes(changes: &[ConfChangeSingle]) -> String {
     let mut text = String::new();
     for change in changes {
         let separator = if text.is_empty() { "" } else { " " };
@@ -55,21 +55,6 @@ pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
             Err(_) => "unknown",
         };
         let _ = write!(text, "{separator}{letter}{}", change.node_id.unwrap_or_default());
-    }
-    text
-}
-
-/// `ConfChangeAddNode(1) ConfChangeRemoveNode(2)`.
-pub fn describe_changes(changes: &[ConfChangeSingle]) -> String {
-    let mut text = String::new();
-    for change in changes {
-        let separator = if text.is_empty() { "" } else { " " };
-        let number = change.r#type.unwrap_or_default();
-        let id = change.node_id.unwrap_or_default();
-        let _ = match ConfChangeType::try_from(number) {
-            Ok(kind) => write!(text, "{separator}{}({id})", kind.as_str_name()),
-            Err(_) => write!(text, "{separator}{number}({id})"),
-        };
     }
     text
 }

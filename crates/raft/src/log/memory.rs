@@ -82,18 +82,6 @@ impl MemoryStorage {
         Ok(&self.snapshot)
     }
 
-    /// The lowest index such that the entries after it, up to `index`, hold at most `bytes` of payload.
-    pub fn retention_boundary(&self, index: u64, bytes: u64) -> u64 {
-        let held = index.saturating_sub(self.offset).min(self.entries.len() as u64) as usize;
-        let mut room = bytes;
-        let fitting = self.entries.range(..held).rev().take_while(|entry| {
-            let left = room.checked_sub(entry.data().len() as u64);
-            room = left.unwrap_or(0);
-            left.is_some()
-        });
-        self.offset + (held - fitting.count()) as u64
-    }
-
     /// Drops the entries up to and including `index`, which must have been applied.
     ///
     /// # Errors

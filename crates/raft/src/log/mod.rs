@@ -30,7 +30,7 @@ pub(crate) struct EntryId {
 }
 
 impl EntryId {
-    pub fn of_snapshot(snapshot: &Snapshot) -> EntryId {
+    pub(crate) fn of_snapshot(snapshot: &Snapshot) -> EntryId {
         snapshot.metadata.as_ref().map_or(EntryId::default(), |metadata| EntryId {
             term: metadata.term(),
             index: metadata.index(),
@@ -57,7 +57,7 @@ pub(crate) struct RaftLog<S> {
 
 impl<S: Storage> RaftLog<S> {
     /// Compacted entries count as committed and applied.
-    pub fn new(storage: S, logger: Arc<dyn Logger>, max_applying_size: u64) -> Result<RaftLog<S>, StorageError> {
+    pub(crate) fn new(storage: S, logger: Arc<dyn Logger>, max_applying_size: u64) -> Result<RaftLog<S>, StorageError> {
         let compacted = storage.first_index()? - 1;
         let last = storage.last_index()?;
         Ok(RaftLog {
@@ -76,7 +76,7 @@ impl<S: Storage> RaftLog<S> {
     /// Handles a follower's append: if the Raft log matches at `prev`, appends `entries` and advances the commit index,
     /// at most to the last of them. Returns the last index known to match the leader, or `None` if `prev` does not
     /// match. The caller has already checked [`RaftLog::find_committed_conflict`].
-    pub fn try_append(&mut self, prev: EntryId, mut entries: Vec<Entry>, committed: u64) -> Option<u64> {
+    pub(crate) fn try_append(&mut self, prev: EntryId, mut entries: Vec<Entry>, committed: u64) -> Option<u64> {
         if !self.match_term(prev) {
             return None;
         }
@@ -96,7 +96,7 @@ impl<S: Storage> RaftLog<S> {
     /// The first index at which the leader's `prev` or `entries` differ from a committed entry. By Leader Completeness
     /// (Raft thesis, section 3.6.3), there is none unless a disk lost data. Compacted entries are not compared, and
     /// entries that are only on disk are compared by term.
-    pub fn find_committed_conflict(&self, prev: EntryId, entries: &[Entry]) -> Option<u64> {
+    pub(crate) fn find_committed_conflict(&self, prev: EntryId, entries: &[Entry]) -> Option<u64> {
         if prev.index > self.committed {
             return None;
         }
@@ -122,7 +122,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Appends after the commit index, replacing uncommitted entries from the first new index on. Returns the last
     /// index.
-    pub fn append(&mut self, entries: Vec<Entry>) -> u64 {
+    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> u64 {
         let Some(first) = entries.first().map(Entry::index) else {
             return self.last_index();
         };
@@ -155,7 +155,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Estimates where this Raft log last matches one that has an entry `(index, term)`. Returns the greatest index up
     /// to `index` whose term is at most `term` or unknown, and that term (0 if unknown).
-    pub fn find_conflict_by_term(&self, index: u64, term: u64) -> (u64, u64) {
+    pub(crate) fn find_conflict_by_term(&self, index: u64, term: u64) -> (u64, u64) {
         let mut index = index;
         while index > 0 {
             match self.term(index) {
@@ -168,7 +168,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// The committed entries to apply next. `allow_unstable` includes those that are not yet in the local storage.
-    pub fn next_committed(&self, allow_unstable: bool) -> Vec<Entry> {
+    pub(crate) fn next_committed(&self, allow_unstable: bool) -> Vec<Entry> {
         if !self.has_next_committed(allow_unstable) {
             return Vec::new();
         }
@@ -180,7 +180,7 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    pub fn has_next_committed(&self, allow_unstable: bool) -> bool {
+    pub(crate) fn has_next_committed(&self, allow_unstable: bool) -> bool {
         // A pending snapshot must be applied before any entry.
         !self.applying_paused
             && self.unstable.snapshot().is_none()
@@ -195,25 +195,25 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    pub fn has_snapshot(&self) -> bool {
+    pub(crate) fn has_snapshot(&self) -> bool {
         self.unstable.snapshot().is_some()
     }
 
     /// The latest snapshot, to send to a follower.
-    pub fn snapshot(&self) -> Result<Snapshot, StorageError> {
+    pub(crate) fn snapshot(&self) -> Result<Snapshot, StorageError> {
         match self.unstable.snapshot() {
             Some(snapshot) => Ok(snapshot.clone()),
             None => self.storage.snapshot(),
         }
     }
 
-    pub fn first_index(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> u64 {
         self.unstable
             .first_index()
             .unwrap_or_else(|| self.expect_bound(self.storage.first_index()))
     }
 
-    pub fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.unstable
             .last_index()
             .unwrap_or_else(|| self.expect_bound(self.storage.last_index()))
@@ -228,7 +228,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Advances the commit index. It never decreases.
-    pub fn commit_to(&mut self, commit: u64) {
+    pub(crate) fn commit_to(&mut self, commit: u64) {
         if self.committed >= commit {
             return;
         }
@@ -245,7 +245,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Records that entries up to `index` are applied. `size` is the encoded size of the newly applied entries.
-    pub fn applied_to(&mut self, index: u64, size: u64) {
+    pub(crate) fn applied_to(&mut self, index: u64, size: u64) {
         if self.committed < index || index < self.applied {
             fatal!(
                 self.logger,
@@ -261,7 +261,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Records that entries up to `index` were given to the application.
-    pub fn accept_applying(&mut self, index: u64, size: u64, allow_unstable: bool) {
+    pub(crate) fn accept_applying(&mut self, index: u64, size: u64, allow_unstable: bool) {
         if self.committed < index {
             fatal!(
                 self.logger,
@@ -277,7 +277,7 @@ impl<S: Storage> RaftLog<S> {
             self.applying_size >= self.max_applying_size || index < self.max_appliable(allow_unstable);
     }
 
-    pub fn last_id(&self) -> EntryId {
+    pub(crate) fn last_id(&self) -> EntryId {
         let index = self.last_index();
         match self.term(index) {
             Ok(term) => EntryId { term, index },
@@ -289,7 +289,7 @@ impl<S: Storage> RaftLog<S> {
     ///
     /// # Errors
     /// `Compacted` or `Unavailable`.
-    pub fn term(&self, index: u64) -> Result<u64, StorageError> {
+    pub(crate) fn term(&self, index: u64) -> Result<u64, StorageError> {
         if let Some(term) = self.unstable.term(index) {
             return Ok(term);
         }
@@ -307,23 +307,23 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    pub fn term_or_zero(&self, index: u64) -> u64 {
+    pub(crate) fn term_or_zero(&self, index: u64) -> u64 {
         self.term(index).unwrap_or(0)
     }
 
-    pub fn match_term(&self, id: EntryId) -> bool {
+    pub(crate) fn match_term(&self, id: EntryId) -> bool {
         self.term(id.index) == Ok(id.term)
     }
 
     /// Whether a Raft log that ends at `id` is at least as up-to-date as this one (Raft thesis, section 3.6.1).
-    pub fn is_up_to_date(&self, id: EntryId) -> bool {
+    pub(crate) fn is_up_to_date(&self, id: EntryId) -> bool {
         let ours = self.last_id();
         id.term > ours.term || (id.term == ours.term && id.index >= ours.index)
     }
 
     /// Advances a leader's commit index to `id.index` if that entry has the term `id.term`, the leader's own. Entries
     /// of earlier terms commit only indirectly (Raft thesis, section 3.6.2).
-    pub fn try_commit(&mut self, id: EntryId) -> bool {
+    pub(crate) fn try_commit(&mut self, id: EntryId) -> bool {
         // No leader has term 0, and it would match an entry whose term is unknown.
         if id.index > self.committed && id.term != 0 && self.term_or_zero(id.index) == id.term {
             self.commit_to(id.index);
@@ -333,7 +333,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Replaces the Raft log with the snapshot.
-    pub fn restore(&mut self, snapshot: Snapshot) {
+    pub(crate) fn restore(&mut self, snapshot: Snapshot) {
         let id = EntryId::of_snapshot(&snapshot);
         info!(
             self.logger,
@@ -344,7 +344,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// The entries from `from` on, as many as fit into `max_size`, but at least one if there is one.
-    pub fn entries(&self, from: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
+    pub(crate) fn entries(&self, from: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
         let end = self.last_index() + 1;
         if from >= end {
             return Ok(Vec::new());
@@ -353,7 +353,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Whether any entry in `[lo, hi)` satisfies `predicate`. Reads in pages, to bound memory use.
-    pub fn any(&self, lo: u64, hi: u64, predicate: impl Fn(&Entry) -> bool) -> Result<bool, StorageError> {
+    pub(crate) fn any(&self, lo: u64, hi: u64, predicate: impl Fn(&Entry) -> bool) -> Result<bool, StorageError> {
         let mut lo = lo;
         while lo < hi {
             let page = self.slice(lo, hi, self.max_applying_size)?;

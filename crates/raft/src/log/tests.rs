@@ -218,21 +218,6 @@ fn memory_storage_drops_old_entries_and_replaces_newer_ones() {
 }
 
 #[test]
-fn retention_boundary_follows_payload_sizes() {
-    let mut storage = MemoryStorage::new();
-    let sized = |index, bytes| Entry {
-        data: Some(Bytes::from(vec![0; bytes])),
-        ..entries(1, index, index).remove(0)
-    };
-    storage
-        .append(&[sized(1, 50), sized(2, 30), sized(3, 20), sized(4, 10)])
-        .expect("no gap");
-    let boundaries = |index| [0, 10, 29, 30, 59, 60, 1_000].map(|bytes| storage.retention_boundary(index, bytes));
-    assert_eq!(boundaries(4), [4, 3, 3, 2, 2, 1, 0]);
-    assert_eq!(boundaries(2), [2, 2, 2, 1, 1, 1, 0]);
-}
-
-#[test]
 fn memory_storage_keeps_the_newest_snapshot() {
     let mut storage = MemoryStorage::new();
     storage.apply_snapshot(snapshot(0, 0)).expect("just a configuration");

@@ -23,7 +23,7 @@ pub(crate) struct Unstable {
 }
 
 impl Unstable {
-    pub fn new(offset: u64, logger: Arc<dyn Logger>) -> Unstable {
+    pub(crate) fn new(offset: u64, logger: Arc<dyn Logger>) -> Unstable {
         Unstable {
             snapshot: None,
             snapshot_in_progress: false,
@@ -34,19 +34,19 @@ impl Unstable {
         }
     }
 
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    pub fn offset_in_progress(&self) -> u64 {
+    pub(crate) fn offset_in_progress(&self) -> u64 {
         self.offset_in_progress
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn snapshot(&self) -> Option<&Snapshot> {
+    pub(crate) fn snapshot(&self) -> Option<&Snapshot> {
         self.snapshot.as_ref()
     }
 
@@ -55,12 +55,12 @@ impl Unstable {
     }
 
     /// The first index of the Raft log, if there is an unstable snapshot.
-    pub fn first_index(&self) -> Option<u64> {
+    pub(crate) fn first_index(&self) -> Option<u64> {
         self.snapshot_id().map(|id| id.index + 1)
     }
 
     /// The last index of the Raft log, if there is an unstable entry or snapshot.
-    pub fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         if self.entries.is_empty() {
             self.snapshot_id().map(|id| id.index)
         } else {
@@ -73,7 +73,7 @@ impl Unstable {
     }
 
     /// The term of `index`, if it is here or is the snapshot's.
-    pub fn term(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term(&self, index: u64) -> Option<u64> {
         match index.checked_sub(self.offset) {
             Some(position) => self.entries.get(usize::try_from(position).ok()?).map(Entry::term),
             None => self.snapshot_id().filter(|id| id.index == index).map(|id| id.term),
@@ -81,11 +81,11 @@ impl Unstable {
     }
 
     /// The entries that are not being written yet.
-    pub fn next_entries(&self) -> Vec<Entry> {
+    pub(crate) fn next_entries(&self) -> Vec<Entry> {
         self.entries.range(self.in_progress()..).cloned().collect()
     }
 
-    pub fn has_next_entries(&self) -> bool {
+    pub(crate) fn has_next_entries(&self) -> bool {
         self.entries.len() > self.in_progress()
     }
 
@@ -94,19 +94,19 @@ impl Unstable {
     }
 
     /// The snapshot, unless it is being written already.
-    pub fn next_snapshot(&self) -> Option<&Snapshot> {
+    pub(crate) fn next_snapshot(&self) -> Option<&Snapshot> {
         self.snapshot.as_ref().filter(|_| !self.snapshot_in_progress)
     }
 
     /// Marks all entries and the snapshot as being written.
-    pub fn accept_in_progress(&mut self) {
+    pub(crate) fn accept_in_progress(&mut self) {
         self.offset_in_progress = self.end().max(self.offset_in_progress);
         self.snapshot_in_progress = self.snapshot.is_some();
     }
 
     /// Drops the entries up to `id`, which are now stored. The caller guarantees that no write in flight can overwrite
     /// them.
-    pub fn stable_to(&mut self, id: EntryId) {
+    pub(crate) fn stable_to(&mut self, id: EntryId) {
         let Some(term) = self.term(id.index) else {
             info!(self.logger, "entry at index {} missing from unstable log; ignoring", id.index);
             return;
@@ -132,7 +132,7 @@ impl Unstable {
     }
 
     /// Drops the snapshot at `index`, which is now stored.
-    pub fn stable_snapshot_to(&mut self, index: u64) {
+    pub(crate) fn stable_snapshot_to(&mut self, index: u64) {
         if self.snapshot_id().is_some_and(|id| id.index == index) {
             self.snapshot = None;
             self.snapshot_in_progress = false;
@@ -140,7 +140,7 @@ impl Unstable {
     }
 
     /// Replaces the Raft log with the snapshot.
-    pub fn restore(&mut self, snapshot: Snapshot) {
+    pub(crate) fn restore(&mut self, snapshot: Snapshot) {
         self.offset = EntryId::of_snapshot(&snapshot).index + 1;
         self.offset_in_progress = self.offset;
         self.entries.clear();
@@ -149,7 +149,7 @@ impl Unstable {
     }
 
     /// Truncates the entries from index `from` on, and appends `entries` there.
-    pub fn truncate_and_append(&mut self, from: u64, entries: impl Iterator<Item = Entry>) {
+    pub(crate) fn truncate_and_append(&mut self, from: u64, entries: impl Iterator<Item = Entry>) {
         if from == self.end() {
             self.entries.extend(entries);
         } else if from <= self.offset {
@@ -176,7 +176,7 @@ impl Unstable {
     }
 
     /// The entries of `[lo, hi)`, all of which must be here.
-    pub fn range(&self, lo: u64, hi: u64) -> impl ExactSizeIterator<Item = &Entry> + Clone {
+    pub(crate) fn range(&self, lo: u64, hi: u64) -> impl ExactSizeIterator<Item = &Entry> + Clone {
         if lo > hi || lo < self.offset || hi > self.end() {
             fatal!(
                 self.logger,

@@ -20,7 +20,7 @@ struct Append {
 
 impl Inflights {
     /// The window allocates on demand, because a follower that keeps up never fills it.
-    pub fn new(max_count: usize, max_bytes: u64) -> Self {
+    pub(crate) fn new(max_count: usize, max_bytes: u64) -> Self {
         Inflights {
             appends: VecDeque::new(),
             bytes: 0,
@@ -33,7 +33,7 @@ impl Inflights {
     ///
     /// # Panics
     /// If the window is full, or `last_index` is lower than in the previous call.
-    pub fn add(&mut self, last_index: u64, bytes: u64) {
+    pub(crate) fn add(&mut self, last_index: u64, bytes: u64) {
         assert!(!self.is_full(), "cannot add into a Full inflights");
         assert!(
             self.appends.back().is_none_or(|newest| newest.last_index <= last_index),
@@ -44,7 +44,7 @@ impl Inflights {
     }
 
     /// Frees the appends that end at or before `index`.
-    pub fn free_to(&mut self, index: u64) {
+    pub(crate) fn free_to(&mut self, index: u64) {
         while let Some(oldest) = self.appends.front().filter(|append| append.last_index <= index) {
             self.bytes -= oldest.bytes;
             self.appends.pop_front();
@@ -52,16 +52,16 @@ impl Inflights {
     }
 
     /// Whether no further append may be sent. The byte limit is soft: the last append may exceed it.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.appends.len() == self.max_count || (self.max_bytes != 0 && self.bytes >= self.max_bytes)
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.appends.len()
     }
 
     /// Frees all appends, and keeps the allocation.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.appends.clear();
         self.bytes = 0;
     }

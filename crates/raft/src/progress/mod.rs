@@ -9,12 +9,13 @@ mod tracker;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use inflights::Inflights;
-pub use tracker::{Config, Tally, Tracker};
+pub(crate) use inflights::Inflights;
+pub(crate) use tracker::Config;
+pub use tracker::Tracker;
 
 /// The progress of every voter and learner, by ID. It is ordered because the order of messages follows it, and test
 /// scripts compare that.
-pub type ProgressMap = BTreeMap<u64, Progress>;
+pub(crate) type ProgressMap = BTreeMap<u64, Progress>;
 
 /// How the leader replicates to a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -65,7 +66,7 @@ pub struct Progress {
 
 impl Progress {
     /// An inactive member, to be probed from `next`.
-    pub fn new(next: u64, inflights: Inflights, is_learner: bool) -> Self {
+    pub(crate) fn new(next: u64, inflights: Inflights, is_learner: bool) -> Self {
         assert!(next > 0, "next must be above matched");
         Progress {
             matched: 0,
@@ -88,7 +89,7 @@ impl Progress {
     }
 
     /// Probes from `matched + 1`, or from the entry after a snapshot that was just delivered.
-    pub fn become_probe(&mut self) {
+    pub(crate) fn become_probe(&mut self) {
         let delivered = if self.state == ProgressState::Snapshot {
             self.pending_snapshot
         } else {
@@ -99,13 +100,13 @@ impl Progress {
         self.sent_commit = self.sent_commit.min(self.next - 1);
     }
 
-    pub fn become_replicate(&mut self) {
+    pub(crate) fn become_replicate(&mut self) {
         self.reset_state(ProgressState::Replicate);
         self.next = self.matched + 1;
     }
 
     /// Pauses appends while the snapshot at `index` is in flight.
-    pub fn become_snapshot(&mut self, index: u64) {
+    pub(crate) fn become_snapshot(&mut self, index: u64) {
         self.reset_state(ProgressState::Snapshot);
         self.pending_snapshot = index;
         self.next = index + 1;
@@ -116,7 +117,7 @@ impl Progress {
     ///
     /// # Panics
     /// In state [`ProgressState::Snapshot`], where no append may be sent.
-    pub fn sent_entries(&mut self, entries: usize, bytes: u64) {
+    pub(crate) fn sent_entries(&mut self, entries: usize, bytes: u64) {
         match self.state {
             ProgressState::Replicate => {
                 if entries > 0 {
@@ -133,17 +134,17 @@ impl Progress {
     }
 
     /// Whether sending the commit index `index` can advance the member's own.
-    pub fn can_bump_commit(&self, index: u64) -> bool {
+    pub(crate) fn can_bump_commit(&self, index: u64) -> bool {
         // The member cannot commit beyond `next - 1`, the last entry sent to it.
         index > self.sent_commit && self.sent_commit < self.next - 1
     }
 
-    pub fn sent_commit(&mut self, commit: u64) {
+    pub(crate) fn sent_commit(&mut self, commit: u64) {
         self.sent_commit = commit;
     }
 
     /// Records that the member acknowledged `index`. Returns false if the response is stale.
-    pub fn maybe_update(&mut self, index: u64) -> bool {
+    pub(crate) fn maybe_update(&mut self, index: u64) -> bool {
         if index <= self.matched {
             return false;
         }
@@ -155,7 +156,7 @@ impl Progress {
 
     /// Handles the rejection of an append whose previous index was `rejected`. `match_hint` is where the member's Raft
     /// log may match. Returns false if the rejection is ignored; otherwise lowers `next`, and the caller sends again.
-    pub fn maybe_decr_to(&mut self, rejected: u64, match_hint: u64) -> bool {
+    pub(crate) fn maybe_decr_to(&mut self, rejected: u64, match_hint: u64) -> bool {
         if self.state == ProgressState::Replicate {
             if rejected <= self.matched {
                 return false;

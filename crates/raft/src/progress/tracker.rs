@@ -38,7 +38,7 @@ impl fmt::Display for Config {
 
 /// The vote counts and the result of an election so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub granted: usize,
     pub rejected: usize,
     pub result: VoteResult,
@@ -67,24 +67,24 @@ impl Tracker {
     }
 
     /// A tracker with the same limits and no members, to build a configuration in.
-    pub fn emptied(&self) -> Self {
+    pub(crate) fn emptied(&self) -> Self {
         Tracker::new(self.max_inflight, self.max_inflight_bytes)
     }
 
     /// An empty window with this tracker's limits.
-    pub fn inflights(&self) -> Inflights {
+    pub(crate) fn inflights(&self) -> Inflights {
         Inflights::new(self.max_inflight, self.max_inflight_bytes)
     }
 
     /// Resets every member's progress, to be probed from `next`.
-    pub fn reset_progress(&mut self, next: u64) {
+    pub(crate) fn reset_progress(&mut self, next: u64) {
         let (max_count, max_bytes) = (self.max_inflight, self.max_inflight_bytes);
         for progress in self.progress.values_mut() {
             *progress = Progress::new(next, Inflights::new(max_count, max_bytes), progress.is_learner);
         }
     }
 
-    pub fn conf_state(&self) -> ConfState {
+    pub(crate) fn conf_state(&self) -> ConfState {
         let list = |ids: &Majority| ids.iter().collect();
         ConfState {
             voters: list(&self.config.voters.incoming),
@@ -96,19 +96,19 @@ impl Tracker {
     }
 
     /// Whether there is exactly one voter, and the configuration is not joint.
-    pub fn is_singleton(&self) -> bool {
+    pub(crate) fn is_singleton(&self) -> bool {
         self.config.voters.incoming.len() == 1 && !self.config.voters.is_joint()
     }
 
     /// The highest index that a quorum has acknowledged.
-    pub fn committed(&self) -> u64 {
+    pub(crate) fn committed(&self) -> u64 {
         self.config
             .voters
             .committed_index(|id| self.progress.get(&id).map(|progress| progress.matched))
     }
 
     /// Whether a quorum has responded since `recent_active` was last cleared.
-    pub fn quorum_active(&self) -> bool {
+    pub(crate) fn quorum_active(&self) -> bool {
         let active = |id| {
             self.progress
                 .get(&id)
@@ -119,25 +119,21 @@ impl Tracker {
     }
 
     /// Voters of both halves, ascending.
-    pub fn voter_nodes(&self) -> Vec<u64> {
+    pub(crate) fn voter_nodes(&self) -> Vec<u64> {
         self.config.voters.ids().collect()
     }
 
-    pub fn learner_nodes(&self) -> Vec<u64> {
-        self.config.learners.iter().collect()
-    }
-
-    pub fn reset_votes(&mut self) {
+    pub(crate) fn reset_votes(&mut self) {
         self.votes.clear();
     }
 
     /// Only a member's first vote in an election counts.
-    pub fn record_vote(&mut self, id: u64, granted: bool) {
+    pub(crate) fn record_vote(&mut self, id: u64, granted: bool) {
         self.votes.entry(id).or_insert(granted);
     }
 
     /// Counts the votes, except those of learners and removed members.
-    pub fn tally_votes(&self) -> Tally {
+    pub(crate) fn tally_votes(&self) -> Tally {
         let cast = |wanted: bool| {
             let counts =
                 |&(id, progress): &(&u64, &Progress)| !progress.is_learner && self.votes.get(id) == Some(&wanted);

@@ -22,7 +22,7 @@ impl Joint {
     }
 
     /// Whether a joint configuration has been entered and not yet left.
-    pub fn is_joint(&self) -> bool {
+    pub(crate) fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 

@@ -15,28 +15,24 @@ const MAX_VOTERS_ON_STACK: usize = 7;
 pub struct Majority(BTreeSet<u64>);
 
 impl Majority {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub fn contains(&self, id: u64) -> bool {
+    pub(crate) fn contains(&self, id: u64) -> bool {
         self.0.contains(&id)
     }
 
-    pub fn insert(&mut self, id: u64) -> bool {
+    pub(crate) fn insert(&mut self, id: u64) -> bool {
         self.0.insert(id)
     }
 
-    pub fn remove(&mut self, id: u64) -> bool {
+    pub(crate) fn remove(&mut self, id: u64) -> bool {
         self.0.remove(&id)
-    }
-
-    pub fn clear(&mut self) {
-        self.0.clear();
     }
 
     /// The ids, ascending.
@@ -49,12 +45,12 @@ impl Majority {
     }
 
     /// The size of the symmetric difference.
-    pub fn differing(&self, other: &Majority) -> usize {
+    pub(crate) fn differing(&self, other: &Majority) -> usize {
         self.0.symmetric_difference(&other.0).count()
     }
 
     /// How many voters make a quorum.
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.0.len() / 2 + 1
     }
 

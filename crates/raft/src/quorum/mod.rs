@@ -11,7 +11,7 @@ pub use joint::Joint;
 pub use majority::Majority;
 
 /// The commit index of an empty majority, so that it never limits the other half of a joint quorum.
-pub const UNBOUNDED: u64 = u64::MAX;
+pub(crate) const UNBOUNDED: u64 = u64::MAX;
 
 /// The result of a vote so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -18,7 +18,7 @@ impl<S: Storage> Raft<S> {
     ///
     /// # Errors
     /// The change is invalid for the active configuration, which stays in effect.
-    pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, ChangeError> {
+    pub(crate) fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, ChangeError> {
         let changer = Changer {
             tracker: &self.tracker,
             last_index: self.log.last_index(),

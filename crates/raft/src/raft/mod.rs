@@ -21,11 +21,12 @@ use std::sync::Arc;
 use api::pb::raftpb::{HardState, Message, MessageType};
 
 use crate::conf_change::{equivalent, restore};
+use crate::config::ConfigError;
 use crate::log::{EntryId, RaftLog, Storage};
 use crate::logger::{Logger, info};
 use crate::message::kind_of;
 use crate::progress::Tracker;
-use crate::{Config, ConfigError, NONE, ReadState, Role, SoftState};
+use crate::{Config, NONE, ReadState, Role, SoftState};
 use random::Random;
 use read_index::ReadOnly;
 
@@ -63,7 +64,7 @@ pub(crate) struct Raft<S> {
 
 impl<S: Storage> Raft<S> {
     /// Creates a follower from the stored state.
-    pub fn new(config: Config, storage: S) -> Result<Raft<S>, ConfigError> {
+    pub(crate) fn new(config: Config, storage: S) -> Result<Raft<S>, ConfigError> {
         let config = config.validate()?;
         let logger = Arc::clone(&config.logger);
         let (hard_state, conf_state) = storage.initial_state()?;
@@ -148,14 +149,14 @@ impl<S: Storage> Raft<S> {
         );
     }
 
-    pub fn soft_state(&self) -> SoftState {
+    pub(crate) fn soft_state(&self) -> SoftState {
         SoftState {
             lead: self.lead,
             role: self.role,
         }
     }
 
-    pub fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         HardState {
             term: Some(self.term),
             vote: Some(self.vote),
@@ -164,7 +165,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Advances the logical clock by one tick.
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         match self.role {
             Role::Leader => self.tick_heartbeat(),
             Role::Follower | Role::Candidate | Role::PreCandidate => self.tick_election(),

@@ -5,12 +5,12 @@ pub(super) struct Random(u64);
 
 impl Random {
     /// Mixes in the node ID: members with the same seed would otherwise choose the same timeouts and split every vote.
-    pub fn new(seed: u64, id: u64) -> Random {
+    pub(crate) fn new(seed: u64, id: u64) -> Random {
         Random(seed ^ id.wrapping_mul(0xd1b5_4a32_d192_ed03))
     }
 
     /// A number in `0..limit`; `limit` is not 0.
-    pub fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

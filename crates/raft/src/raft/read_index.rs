@@ -45,7 +45,7 @@ impl ReadOnly {
     }
 
     /// The heartbeat context whose echo confirms all waiting requests, or `None` if there are none.
-    pub fn heartbeat_context(&self) -> Option<Bytes> {
+    pub(crate) fn heartbeat_context(&self) -> Option<Bytes> {
         (!self.waiting.is_empty()).then(|| Bytes::copy_from_slice(&self.count().to_le_bytes()))
     }
 
@@ -88,7 +88,7 @@ impl<S: Storage> Raft<S> {
 
     /// Whether this node alone is a quorum. Go raft only checks that there is one voter, so a removed leader would
     /// serve stale reads.
-    pub fn is_only_voter(&self) -> bool {
+    pub(crate) fn is_only_voter(&self) -> bool {
         self.tracker.is_singleton() && self.tracker.config.voters.contains(self.id)
     }
 

@@ -11,7 +11,7 @@ use crate::{NONE, ReadOnlyOption, ReadState, Role, StepError};
 
 impl<S: Storage> Raft<S> {
     /// Handles one message from a peer, the local storage or the application.
-    pub fn step(&mut self, message: Message) -> Result<(), StepError> {
+    pub(crate) fn step(&mut self, message: Message) -> Result<(), StepError> {
         let kind = kind_of(&message).ok_or(StepError::Malformed)?;
         // Local and forwarded messages have term 0.
         let term = message.term();

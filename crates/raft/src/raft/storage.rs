@@ -17,7 +17,7 @@ use crate::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Ready};
 impl<S: Storage> Raft<S> {
     /// Builds the `MsgStorageAppend` for the entries, hard state and snapshot of `ready`. Its `responses` are to be
     /// delivered after the write. Returns `None` if there is nothing to write and no waiting response.
-    pub fn storage_append(&mut self, ready: &Ready) -> Option<Message> {
+    pub(crate) fn storage_append(&mut self, ready: &Ready) -> Option<Message> {
         let is_needed = !ready.entries.is_empty()
             || ready.hard_state.is_some()
             || ready.snapshot.is_some()
@@ -43,7 +43,7 @@ impl<S: Storage> Raft<S> {
 
     /// The response to a write. If any entries are unstable, even a write without entries has one: see the module
     /// documentation.
-    pub fn storage_append_response(&self, ready: &Ready) -> Option<Message> {
+    pub(crate) fn storage_append_response(&self, ready: &Ready) -> Option<Message> {
         let unstable = self.log.unstable.len() > 0;
         if !unstable && ready.snapshot.is_none() {
             return None;
@@ -60,7 +60,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Builds the `MsgStorageApply` for committed entries.
-    pub fn storage_apply(&self, committed: &[Entry]) -> Option<Message> {
+    pub(crate) fn storage_apply(&self, committed: &[Entry]) -> Option<Message> {
         (!committed.is_empty()).then(|| Message {
             from: Some(self.id),
             entries: committed.to_vec(),
@@ -70,7 +70,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// The response to `MsgStorageApply`. It has no term, because committed entries stay committed in every term.
-    pub fn storage_apply_response(&self, committed: &[Entry]) -> Message {
+    pub(crate) fn storage_apply_response(&self, committed: &[Entry]) -> Message {
         Message {
             from: Some(LOCAL_APPLY_THREAD),
             entries: committed.to_vec(),

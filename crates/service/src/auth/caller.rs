@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use api::{Code, Status};
 use gateway::{Metadata, Peer};
-use member::admission::Origin;
+use member::Origin;
 
 use crate::queues::Client;
 
 /// The caller of an RPC, by the transport that it used. Metadata is read only on demand.
 #[derive(Clone)]
-pub enum Caller {
+pub(crate) enum Caller {
     Grpc(http2::Context),
     /// A call through the JSON gateway. A client certificate does not authenticate such a call.
     Gateway(Metadata),
@@ -31,7 +31,7 @@ impl Caller {
     }
 
     /// The deadline that a gRPC client has set.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         match self {
             Caller::Grpc(context) => context.deadline.map(tokio::time::Instant::into_std),
             Caller::Gateway(_) | Caller::Itself => None,
@@ -39,7 +39,7 @@ impl Caller {
     }
 
     /// The key by which the thread pools share their time among clients.
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         match self {
             Caller::Grpc(context) => Client::Connection(Arc::as_ptr(&context.connection).cast::<()>() as usize),
             Caller::Gateway(metadata) => Client::Gateway(metadata.remote()),
@@ -61,7 +61,7 @@ impl Caller {
     }
 
     /// Whether the client requires a leader (`WithRequireLeader` in clientv3).
-    pub fn needs_leader(&self) -> bool {
+    pub(crate) fn needs_leader(&self) -> bool {
         self.metadata_value("hasleader") == Some(b"true")
     }
 
@@ -73,7 +73,7 @@ impl Caller {
     }
 
     /// The `client-api-version` metadata, which labels a metric.
-    pub fn client_version(&self) -> Option<&[u8]> {
+    pub(crate) fn client_version(&self) -> Option<&[u8]> {
         self.metadata_value("client-api-version")
     }
 
@@ -84,7 +84,7 @@ impl Caller {
         }
     }
 
-    pub fn remote(&self) -> Option<SocketAddr> {
+    pub(crate) fn remote(&self) -> Option<SocketAddr> {
         self.peer().and_then(|peer| peer.address)
     }
 
@@ -97,7 +97,7 @@ impl Caller {
     }
 
     /// The auth token, from etcd's `token` metadata or else from `authorization`, without a `Bearer ` prefix.
-    pub fn token(&self) -> Option<&[u8]> {
+    pub(crate) fn token(&self) -> Option<&[u8]> {
         let token = self.metadata_value("token").or_else(|| self.metadata_value("authorization"))?;
         Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
     }
@@ -129,7 +129,7 @@ impl Caller {
 
     /// The common name that may authenticate the caller; empty for a TLS client without one. `None` without TLS and for
     /// calls through a JSON gateway: an external gateway presents its own certificate, not its client's.
-    pub fn common_name(&self) -> Option<&str> {
+    pub(crate) fn common_name(&self) -> Option<&str> {
         let peer = self.peer().filter(|peer| peer.tls)?;
         let is_proxied = self.metadata_value("grpcgateway-accept").is_some();
         (!is_proxied).then(|| peer.common_name.as_deref().unwrap_or_default())

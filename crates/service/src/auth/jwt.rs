@@ -14,11 +14,11 @@ use aws_lc_rs::signature::{
 use aws_lc_rs::{error::Unspecified, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use member::auth::AuthInfo;
+use member::AuthInfo;
 use serde::{Deserialize, Serialize};
 use telemetry::log::{self, error_field, field};
 
-pub const INVALID_OPTIONS: &str = "auth: invalid auth options";
+pub(crate) const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
 /// The lifetime of a token if `--auth-token` has no `ttl`.
 const DEFAULT_TIME_TO_LIVE: Duration = Duration::from_secs(300);

@@ -3,17 +3,15 @@
 //! Authorization is in `member::auth`.
 
 mod caller;
-pub mod jwt;
+pub(crate) mod jwt;
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use config::Config;
-use config::startup::Refusal;
-use member::auth::password;
+use config::{Config, Refusal};
 use telemetry::log::{self, field};
 
-pub use caller::Caller;
+pub(crate) use caller::Caller;
 pub(crate) use caller::cancellation_status;
 use jwt::Jwt;
 
@@ -31,7 +29,7 @@ pub(crate) enum TokenProvider {
 
 /// The authentication settings, with their keys loaded.
 #[derive(Clone)]
-pub struct AuthConfig {
+pub(crate) struct AuthConfig {
     pub(crate) tokens: Arc<TokenProvider>,
     /// `--client-cert-auth`: the common name of a client certificate is the user name.
     pub(crate) client_cert_auth: bool,
@@ -44,7 +42,7 @@ impl AuthConfig {
     ///
     /// # Errors
     /// `--auth-token` is malformed, or its keys cannot be used.
-    pub fn new(config: &Config) -> Result<AuthConfig, Refusal> {
+    pub(crate) fn new(config: &Config) -> Result<AuthConfig, Refusal> {
         let (kind, options) = parse_token_flag(&config.auth_token)?;
         let tokens = match kind {
             "simple" => {
@@ -91,11 +89,11 @@ fn valid_bcrypt_cost(given: u64) -> u32 {
             let fields = [
                 field("min-cost", 4),
                 field("max-cost", 31),
-                field("default-cost", password::DEFAULT_COST),
+                field("default-cost", member::DEFAULT_BCRYPT_COST),
                 field("given-cost", given),
             ];
             log::warn("use default bcrypt cost instead of the invalid given cost", &fields);
-            password::DEFAULT_COST
+            member::DEFAULT_BCRYPT_COST
         }
     }
 }

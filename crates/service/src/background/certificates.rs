@@ -18,8 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_NAMES: usize = 4;
 
 /// The flags that name certificate files, with their values.
-pub fn files(config: &Config) -> Vec<(&'static str, String)> {
-    let (client, peer) = (net::tls::TlsSettings::client(config), net::tls::TlsSettings::peer(config));
+pub(crate) fn files(config: &Config) -> Vec<(&'static str, String)> {
+    let (client, peer) = (net::TlsSettings::client(config), net::TlsSettings::peer(config));
     let generated = |is_on: bool, directory: &str, given: String| match is_on && given.is_empty() {
         true => config
             .data_dir_path()
@@ -134,7 +134,7 @@ impl Watched {
     }
 }
 
-pub async fn monitor(node: Arc<Node>, mut files: Vec<(&'static str, String)>) {
+pub(crate) async fn monitor(node: Arc<Node>, mut files: Vec<(&'static str, String)>) {
     files.sort();
     let watch = |(flag, path)| Watched {
         flag,

@@ -6,20 +6,19 @@ use std::time::Instant;
 use api::pb::etcdserverpb::CompactionRequest;
 use api::{Error, Status};
 use config::Retention;
-use member::maintenance::compaction::{AutoCompactor, Mode, REVISION_INTERVAL};
-use member::propose::Body;
+use member::{AutoCompactor, Body, CompactionMode, REVISION_INTERVAL};
 use prost::Message;
 use telemetry::log::{self, Field, error_field, field};
 
 use crate::node::Node;
 
-pub async fn run(node: Arc<Node>, retention: Retention) {
+pub(crate) async fn run(node: Arc<Node>, retention: Retention) {
     let interval = REVISION_INTERVAL;
     let (mode, name, setting) = match retention {
         Retention::All => return,
-        Retention::Time(period) => (Mode::Periodic(period), "periodic", field("compact-period", period)),
+        Retention::Time(period) => (CompactionMode::Periodic(period), "periodic", field("compact-period", period)),
         Retention::Revisions(keep) => (
-            Mode::Revision { keep, interval },
+            CompactionMode::Revision { keep, interval },
             "revision",
             field("revision-compaction-retention", keep),
         ),

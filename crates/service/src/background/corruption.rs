@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use api::{MemberId, Status};
-use lifecycle::repair::{Evidence, Files, Quarantine};
-use member::cluster::{Cluster, Member};
-use member::maintenance::corruption::{CorruptionCheck, Event, Kind, Mismatch, PeerHash, Responses, Step, differs};
-use member::propose::Body;
+use lifecycle::{Evidence, Quarantine, RepairFiles};
+use member::{
+    Body, CheckEvent, CheckKind, CheckStep, Cluster, CorruptionCheck, HashResponses, Member, Mismatch, PeerHash,
+    hash_differs,
+};
 use prost::Message;
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
@@ -26,7 +27,7 @@ pub(super) async fn fetch_hashes(
     revision: i64,
     timeout: Duration,
     logs_failures: bool,
-) -> Responses {
+) -> HashResponses {
     let mut requests = JoinSet::new();
     for member in members {
         if member.id() == cluster.local_id() || member.peer_urls.is_empty() {
@@ -69,7 +70,7 @@ pub(super) async fn fetch_hashes(
 ///
 /// # Errors
 /// etcd's message, if a peer has a different hash.
-pub async fn check_before_start(
+pub(crate) async fn check_before_start(
     peers: &Peers,
     cluster: &Cluster,
     store: &mvcc::Store,
@@ -84,7 +85,7 @@ pub async fn check_before_start(
     let responses = fetch_hashes(peers, cluster, cluster.members(), local_hash.revision, timeout, true).await;
     let mut differ = false;
     for (id, hash) in responses.iter().filter_map(|(id, hash)| Some((id, hash.as_ref()?))) {
-        let text = match differs(local_hash, *hash) {
+        let text = match hash_differs(local_hash, *hash) {
             Some(false) => continue,
             Some(true) => {
                 differ = true;
@@ -114,7 +115,7 @@ pub async fn check_before_start(
 }
 
 /// Runs a check at this interval.
-pub async fn monitor(node: Arc<Node>, kind: Kind, interval: Duration) {
+pub(crate) async fn monitor(node: Arc<Node>, kind: CheckKind, interval: Duration) {
     let mut check = CorruptionCheck::new(kind);
     loop {
         tokio::time::sleep(interval).await;
@@ -125,7 +126,7 @@ pub async fn monitor(node: Arc<Node>, kind: Kind, interval: Duration) {
 }
 
 /// Quarantines this member if a majority agrees on another hash.
-pub async fn monitor_own_hash(node: Arc<Node>, files: Files, interval: Duration) {
+pub(crate) async fn monitor_own_hash(node: Arc<Node>, files: RepairFiles, interval: Duration) {
     let check_own = async |check: &mut CorruptionCheck| {
         // A check that fails has no verdict, and the next compaction brings another.
         let Ok((_, Some(mismatch))) = compare(&node, check, false).await else {
@@ -144,10 +145,10 @@ pub async fn monitor_own_hash(node: Arc<Node>, files: Files, interval: Duration)
         if is_verified && node.backend().rebuilt_checksums().is_none() || node.store().revision() <= 1 {
             return;
         }
-        while node.progress().current_at().is_none() {
+        while node.progress().condition.current_at().is_none() {
             tokio::time::sleep(node.limits().election / 4).await;
         }
-        let (mut check, mut pause) = (CorruptionCheck::new(Kind::Own { is_full: true }), node.limits().election);
+        let (mut check, mut pause) = (CorruptionCheck::new(CheckKind::Own { is_full: true }), node.limits().election);
         while !check.has_verdict() {
             let started = Instant::now();
             check_own(&mut check).await;
@@ -163,7 +164,7 @@ pub async fn monitor_own_hash(node: Arc<Node>, files: Files, interval: Duration)
         }
     };
     let after_compactions = async {
-        let mut check = CorruptionCheck::new(Kind::Own { is_full: false });
+        let mut check = CorruptionCheck::new(CheckKind::Own { is_full: false });
         loop {
             tokio::time::sleep(interval).await;
             check_own(&mut check).await;
@@ -172,37 +173,39 @@ pub async fn monitor_own_hash(node: Arc<Node>, files: Files, interval: Duration)
     tokio::join!(after_rebuild, after_compactions);
 }
 
-/// Runs a check to its [`Step::Done`].
+/// Runs a check to its [`CheckStep::Done`].
 async fn compare(
     node: &Arc<Node>,
     check: &mut CorruptionCheck,
     logs_failures: bool,
 ) -> Result<(Option<usize>, Option<Mismatch>), Status> {
-    let (mut event, timeout) = (Event::Start, node.limits().request_timeout);
+    let (mut event, timeout) = (CheckEvent::Start, node.limits().request_timeout);
     loop {
         event = match check.step(node.state(), event) {
-            Step::HashLocal => {
+            CheckStep::HashLocal => {
                 let store = node.store().clone();
                 let hash = move || store.hash_kv(0).map_err(store_error);
-                Event::Hashed(node.pools().scans.run(Client::Itself, hash).await??)
+                CheckEvent::Hashed(node.pools().scans.run(Client::Itself, hash).await??)
             }
-            Step::AskPeers(revision) => {
+            CheckStep::AskPeers(revision) => {
                 let (cluster, members) = (node.cluster(), node.cluster().members());
-                Event::Responses(fetch_hashes(node.peers(), cluster, members, revision, timeout, logs_failures).await)
+                CheckEvent::Responses(
+                    fetch_hashes(node.peers(), cluster, members, revision, timeout, logs_failures).await,
+                )
             }
-            Step::ReadIndex => node.read_index().await.map(|()| Event::CaughtUp)?,
-            Step::Done { compared, mismatch } => return Ok((compared, mismatch)),
+            CheckStep::ReadIndex => node.read_index().await.map(|()| CheckEvent::CaughtUp)?,
+            CheckStep::Done { compared, mismatch } => return Ok((compared, mismatch)),
         };
     }
 }
 
-async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) -> Result<(), Status> {
+async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: CheckKind) -> Result<(), Status> {
     let (compared, mismatch) = compare(node, check, true).await?;
     if let Some(Mismatch { members, hash, reason }) = mismatch {
         let ids = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let revision = field("revision", hash.revision);
         match kind {
-            Kind::Full => log::warn(reason, &[field("member-id", ids), revision]),
+            CheckKind::Full => log::warn(reason, &[field("member-id", ids), revision]),
             _ => log::error(reason, &[revision, field("leader-hash", hash.hash), field("member-ids", ids)]),
         }
         node.metrics().hash_mismatches_total.inc();
@@ -214,7 +217,9 @@ async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) ->
     }
     match (compared, kind) {
         (None, _) => {}
-        (Some(n), Kind::Full) => log::info("finished peer corruption check", &[field("number-of-peers-checked", n)]),
+        (Some(n), CheckKind::Full) => {
+            log::info("finished peer corruption check", &[field("number-of-peers-checked", n)])
+        }
         (Some(n), _) => log::info("finished compaction hash check", &[field("number-of-hashes-checked", n)]),
     }
     Ok(())

@@ -6,7 +6,7 @@ use host::file_limit;
 use telemetry::log::{self, field};
 
 /// Checks now and every ten minutes, as etcd does.
-pub async fn warn_of_open_files() {
+pub(crate) async fn warn_of_open_files() {
     const INTERVAL: Duration = Duration::from_secs(600);
     loop {
         let limit = file_limit();

@@ -25,7 +25,7 @@ const CURSOR_BYTES: u64 = 128 << 20;
 const MIN_TRIM_BYTES: usize = 32 << 20;
 
 /// Runs until the member stops. Each poll also sweeps the watch hub, idle range cursors and unread responses.
-pub async fn trim_periodically(node: Arc<Node>) {
+pub(crate) async fn trim_periodically(node: Arc<Node>) {
     let mut policy = TrimPolicy::default();
     let mut snapshot = SnapshotAge::default();
     loop {
@@ -40,11 +40,11 @@ pub async fn trim_periodically(node: Arc<Node>) {
         let held = http2::unread_response_bytes() + estimated;
         // The peak covers clients that came and went between two polls.
         let peak_held = http2::take_unread_response_peak() + estimated;
-        let settled = snapshot.has_settled(node.progress().snapshot_index());
-        if policy.should_trim(held, peak_held, world::os::anonymous_rss_bytes()) || settled {
+        let settled = snapshot.has_settled(node.progress().snapshots.index());
+        if policy.should_trim(held, peak_held, world::anonymous_rss_bytes()) || settled {
             // The task has no result, and a panic in it needs no handling here.
-            let _ = tokio::task::spawn_blocking(world::os::trim_heap).await;
-            policy.trimmed(held, world::os::anonymous_rss_bytes());
+            let _ = tokio::task::spawn_blocking(world::trim_heap).await;
+            policy.trimmed(held, world::anonymous_rss_bytes());
         }
     }
 }

@@ -3,27 +3,26 @@
 
 mod certificates;
 mod compactor;
-pub mod corruption;
-pub(crate) mod files;
+pub(crate) mod corruption;
+mod files;
 mod memory;
 mod nospace;
 mod recheck;
 mod resources;
 mod shadow;
 mod stall;
-pub mod versions;
+pub(crate) mod versions;
 
 use std::sync::Arc;
 
-use config::feature_gates::Feature;
-use config::startup::Prepared;
-use lifecycle::repair::Files;
-use member::maintenance::corruption::Kind;
+use config::{Feature, Prepared};
+use lifecycle::RepairFiles;
+use member::CheckKind;
 
 use crate::node::{self, Node};
 
 /// Spawns all tasks. They run until the member stops.
-pub fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &Files) {
+pub(crate) fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &RepairFiles) {
     let config = &prepared.config;
     tokio::spawn(node::monitor_leader_loss(node.clone(), config.election()));
     tokio::spawn(memory::trim_periodically(node.clone()));
@@ -45,10 +44,10 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &Files) {
     }
     let interval = config.corrupt_check_time.to_std();
     if !interval.is_zero() {
-        tokio::spawn(corruption::monitor(node.clone(), Kind::Full, interval));
+        tokio::spawn(corruption::monitor(node.clone(), CheckKind::Full, interval));
     }
     if config.feature_gates.is_enabled(Feature::CompactHashCheck) {
-        let kind = Kind::Compaction {
+        let kind = CheckKind::Compaction {
             forced: config.feature_gates.explicit_value(Feature::CompactHashCheck.name()).is_some(),
         };
         tokio::spawn(corruption::monitor(node.clone(), kind, config.compact_hash_check_time.to_std()));

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::{AlarmType, CompactionRequest};
 use api::{Error, Status};
-use member::nospace::{Recovery, recovery};
-use member::propose::Body;
+use member::{Body, NoSpaceRecovery, nospace_recovery};
 use telemetry::log::{self, error_field, field};
 
 use crate::node::{Node, encode, store_error};
@@ -16,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an attempt that cannot help, because each attempt may scan all data.
 const BACKOFF: Duration = Duration::from_secs(10);
 
-pub async fn recover(node: Arc<Node>, auto_defrag: bool) {
+pub(crate) async fn recover(node: Arc<Node>, auto_defrag: bool) {
     // The last step, and the revision at which it was decided.
     let mut last = None;
     loop {
@@ -25,7 +24,7 @@ pub async fn recover(node: Arc<Node>, auto_defrag: bool) {
             || node.quota().has_room(node.backend().size())
         {
             last = None;
-        } else if last != Some((Recovery::TooMuchLiveData, node.store().revision()))
+        } else if last != Some((NoSpaceRecovery::TooMuchLiveData, node.store().revision()))
             && let Err(error) = step(&node, auto_defrag, &mut last).await
         {
             log::warn("failed to compact the full database; retrying", &[error_field(&error.message)]);
@@ -33,7 +32,7 @@ pub async fn recover(node: Arc<Node>, auto_defrag: bool) {
     }
 }
 
-async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>) -> Result<(), Status> {
+async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(NoSpaceRecovery, i64)>) -> Result<(), Status> {
     // Another member may have proposed a compaction already: the size has to show its effect.
     node.read_index().await?;
     let compacted = node.store().compact_revision();
@@ -41,7 +40,7 @@ async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>
         node.compacted(compacted).await?;
     }
     let current = node.store().revision();
-    let is_defragmented = auto_defrag && matches!(last.take(), Some((Recovery::Defragment, _)));
+    let is_defragmented = auto_defrag && matches!(last.take(), Some((NoSpaceRecovery::Defragment, _)));
     if is_defragmented {
         node.defragment().await?;
         if node.quota().has_room(node.backend().size()) {
@@ -52,7 +51,7 @@ async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>
     let decided = node
         .pools()
         .scans
-        .run(Client::Itself, move || recovery(&store, quota, is_defragmented))
+        .run(Client::Itself, move || nospace_recovery(&store, quota, is_defragmented))
         .await?;
     if node.store().compact_revision() != compacted {
         return Ok(());
@@ -64,7 +63,7 @@ async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>
     let decided = decided.map_err(store_error)?;
     *last = Some((decided, current));
     match decided {
-        Recovery::Compact(revision) => {
+        NoSpaceRecovery::Compact(revision) => {
             let revisions = [field("compact-revision", revision), field("current-revision", current)];
             log::warn(
                 "database is full and Kubernetes cannot compact it; compacting the oldest history (disable with \
@@ -77,12 +76,12 @@ async fn step(node: &Node, auto_defrag: bool, last: &mut Option<(Recovery, i64)>
                 _ => Ok(()),
             };
         }
-        Recovery::NotKubernetes => {}
+        NoSpaceRecovery::NotKubernetes => {}
         // The next step begins with the defragmentation.
-        Recovery::Defragment if auto_defrag && !is_defragmented => return Ok(()),
-        Recovery::Defragment if auto_defrag => {}
-        Recovery::Defragment => log::warn("database is full but has free pages; run etcdctl defrag", &sizes),
-        Recovery::TooMuchLiveData => {
+        NoSpaceRecovery::Defragment if auto_defrag && !is_defragmented => return Ok(()),
+        NoSpaceRecovery::Defragment if auto_defrag => {}
+        NoSpaceRecovery::Defragment => log::warn("database is full but has free pages; run etcdctl defrag", &sizes),
+        NoSpaceRecovery::TooMuchLiveData => {
             log::warn(
                 "database is full of live data; delete objects or raise --quota-backend-bytes",
                 &sizes,

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lifecycle::recheck::{Recheck, Step};
-use lifecycle::repair::{Files, Quarantine};
-use member::maintenance::budget::Urgency;
+use lifecycle::{Quarantine, Recheck, RecheckStep, RepairFiles};
+use member::Urgency;
 use telemetry::log::{self, field};
 
 use crate::node::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(node: Arc<Node>, files: Files) {
+pub(super) async fn run(node: Arc<Node>, files: RepairFiles) {
     let mut quarantine = node.watch_quarantine();
     let is_refutable = |state: &Option<Quarantine>| state.as_ref().is_some_and(Quarantine::is_refutable);
     while quarantine.wait_for(is_refutable).await.is_ok() {
@@ -33,10 +32,10 @@ async fn repeat(node: &Arc<Node>, mut recheck: Recheck) {
         let Ok((step, returned)) = stepped.await else { return };
         (recheck, pause) = (returned, POLL_INTERVAL);
         match step {
-            Step::Idle => {}
-            Step::More => pause = node.pause_after(started.elapsed(), Urgency::Routine),
-            Step::Damaged(found) => node.quarantine(found),
-            Step::Unproven(reason) => log::warn(
+            RecheckStep::Idle => {}
+            RecheckStep::More => pause = node.pause_after(started.elapsed(), Urgency::Routine),
+            RecheckStep::Damaged(found) => node.quarantine(found),
+            RecheckStep::Unproven(reason) => log::warn(
                 "failed to verify the database on the disk, so the quarantine continues",
                 &[
                     log::error_field(&reason),

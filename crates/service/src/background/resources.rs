@@ -31,7 +31,7 @@ impl Trend {
     }
 }
 
-pub fn start(node: &Arc<Node>, config: &Config) {
+pub(crate) fn start(node: &Arc<Node>, config: &Config) {
     node.metrics().memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
     node.metrics().memory_oom_kills.set(host::oom_kills() as i64);
     tokio::spawn(sample_disk(node.clone(), "data", config.snap_dir()));
@@ -46,7 +46,8 @@ async fn sample_disk(node: Arc<Node>, name: &'static str, path: PathBuf) {
         if name == "wal" {
             let (free, blocks, size) = stat.as_ref().map_or((0, 0, 0), |it| (it.f_bavail, it.f_blocks, it.f_frsize));
             node.progress()
-                .note_wal_space(free.saturating_mul(size), blocks.saturating_mul(size));
+                .wal
+                .note_disk(free.saturating_mul(size), blocks.saturating_mul(size));
         }
         if let Some(stat) = stat {
             let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lifecycle::repair::{Evidence, Quarantine};
-use member::maintenance::corruption::Responses;
-use member::shadow::{Comparisons, Verdict};
+use lifecycle::{Evidence, Quarantine};
+use member::{Comparisons, HashResponses, ShadowVerdict};
 use mvcc::HashKv;
 use telemetry::log::{self, field};
 
@@ -15,10 +14,10 @@ use crate::node::Node;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the member is promoted.
-pub async fn monitor(node: Arc<Node>) {
+pub(crate) async fn monitor(node: Arc<Node>) {
     let metrics = node.metrics();
     metrics.shadow.set(1);
-    for verdict in Verdict::ALL {
+    for verdict in ShadowVerdict::ALL {
         metrics.shadow_comparisons_total.with(&[verdict.name()]);
     }
     let mut comparisons = Comparisons::default();
@@ -41,7 +40,7 @@ pub async fn monitor(node: Arc<Node>) {
     );
 }
 
-fn report(node: &Node, verdict: Verdict, own: HashKv, responses: &Responses) {
+fn report(node: &Node, verdict: ShadowVerdict, own: HashKv, responses: &HashResponses) {
     let hashes: Vec<String> = responses
         .iter()
         .filter_map(|(id, peer)| Some(format!("{id}={}", peer.as_ref()?.hash)))
@@ -53,9 +52,9 @@ fn report(node: &Node, verdict: Verdict, own: HashKv, responses: &Responses) {
         field("voter-hashes", hashes),
     ];
     match verdict {
-        Verdict::Agreed => log::info("the shadow's hash agrees with the voters'", &fields),
-        Verdict::Disputed => log::error("the voters' hashes differ from each other", &fields),
-        Verdict::Differed => {
+        ShadowVerdict::Agreed => log::info("the shadow's hash agrees with the voters'", &fields),
+        ShadowVerdict::Disputed => log::error("the voters' hashes differ from each other", &fields),
+        ShadowVerdict::Differed => {
             log::error("the shadow's hash differs from the voters'", &fields);
             // This outlasts a restart, and ends the backup of data that the cluster does not have.
             let detail = format!("a majority has another hash at revision {}", own.revision);

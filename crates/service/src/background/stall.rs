@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use member::replicate::Input;
+use member::Input;
 use telemetry::log::{self, display, field};
 
 use crate::node::Node;
@@ -12,7 +12,7 @@ use crate::queues::RaftCommand;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn monitor(node: Arc<Node>, database: PathBuf) {
+pub(crate) async fn monitor(node: Arc<Node>, database: PathBuf) {
     let mut was_stalled = false;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -6,21 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::MemberId;
-use member::cluster::{Member, Version};
-use member::duties::{self, VersionMonitor};
-use member::propose::Body;
+use member::{Body, Member, Version, VersionMonitor};
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
 
 use crate::node::Node;
-use net::fetch::CallError;
+use net::CallError;
 
 /// The time between polls. A new leader also polls immediately.
 const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Applies `--max-cluster-version`. A cluster that is beyond it is no reason to refuse to start: after a power cut, that
 /// would stop every member.
-pub fn limit(node: &Node, config: &config::Config) {
+pub(crate) fn limit(node: &Node, config: &config::Config) {
     let Ok(max) = format!("{}.0", config.max_cluster_version).parse::<Version>() else {
         return;
     };
@@ -38,7 +36,7 @@ pub fn limit(node: &Node, config: &config::Config) {
 }
 
 /// Runs until the member stops.
-pub async fn monitor(node: Arc<Node>) {
+pub(crate) async fn monitor(node: Arc<Node>) {
     let mut agreement = VersionMonitor::default();
     loop {
         tokio::select! {
@@ -63,13 +61,13 @@ async fn update_cluster_version(node: &Arc<Node>, agreement: &mut VersionMonitor
         return;
     };
     log::info("updating cluster version using v3 API", &[field("to", version.to_string())]);
-    if let Err(status) = node.propose(Body::ClusterVersionSet, &duties::set_version(version)).await {
+    if let Err(status) = node.propose(Body::ClusterVersionSet, &member::set_version(version)).await {
         log::warn("failed to update cluster version", &[error_field(&status)]);
     }
 }
 
 /// Ends a downgrade once all members run its target version. It checks every `interval`, or never if that is 0.
-pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
+pub(crate) async fn end_downgrades(node: Arc<Node>, interval: Duration) {
     if interval.is_zero() {
         return;
     }
@@ -80,14 +78,14 @@ pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
         }
         let versions = fetch_versions(&node).await;
         let downgrade = node.cluster().downgrade();
-        if !versions.is_some_and(|versions| duties::is_downgraded(&versions, &downgrade)) {
+        if !versions.is_some_and(|versions| member::is_downgraded(&versions, &downgrade)) {
             continue;
         }
         log::info(
             "the cluster has been downgraded",
             &[field("cluster-version", &downgrade.target_version)],
         );
-        if let Err(status) = node.propose(Body::DowngradeInfoSet, &duties::set_downgrade(None)).await {
+        if let Err(status) = node.propose(Body::DowngradeInfoSet, &member::set_downgrade(None)).await {
             log::warn("failed to cancel downgrade", &[error_field(&status)]);
         }
     }

@@ -7,10 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use backup::Target;
-use backup::object::Meta;
-use backup::state::State;
-use backup::uploader::{self, Effect, Event, Lane, Observation, Request, Response, Severity, Timing, Uploader};
+use backup::{Effect, Event, Lane, Meta, Observation, Request, Response, Severity, State, Target, Timing, Uploader};
 use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
@@ -25,15 +22,15 @@ const MEMORY_BUDGET: u64 = 192 << 20;
 
 type SnapshotWaiter = oneshot::Sender<Result<(), String>>;
 
-pub enum Input {
+pub(crate) enum Input {
     /// With the database's consistent index.
-    Observed(Observation, u64),
+    Observed(Observation),
     Finished(Lane, Result<Response, String>),
     Snapshot(SnapshotWaiter),
     Stop,
 }
 
-pub struct Driver {
+pub(crate) struct Driver {
     node: Arc<Node>,
     uploader: Uploader,
     entries: WalEntries,
@@ -45,7 +42,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    pub fn new(node: &Arc<Node>, settings: Settings, handle: Handle, hold: Arc<WalHold>) -> io::Result<Driver> {
+    pub(crate) fn new(node: &Arc<Node>, settings: Settings, handle: Handle, hold: Arc<WalHold>) -> io::Result<Driver> {
         let mut state = State::load(&settings.disk, &settings.member_dir).unwrap_or_else(|error| {
             let fields = [
                 field("path", State::path(&settings.member_dir).display().to_string()),
@@ -58,7 +55,7 @@ impl Driver {
             State::default()
         });
         state.parameters = settings.target.parameters().to_owned();
-        let uploader_settings = uploader::Settings {
+        let uploader_settings = backup::Settings {
             target: handle.target.clone(),
             meta: Meta {
                 cluster: node.cluster_id().0,
@@ -79,7 +76,7 @@ impl Driver {
                     handle.send(Input::Finished(lane, result.map_err(|error| error.to_string())));
                 }
             };
-            host::threads::spawn(&name, serve).map(|_| sender)
+            host::spawn_thread(&name, serve).map(|_| sender)
         };
         // On two saturated cores, one thread gets too small a share to keep up. Larger hosts keep cores for requests.
         let threads = host::workers() / 2 + 1;
@@ -103,13 +100,13 @@ impl Driver {
         })
     }
 
-    pub fn publish_first_status(&mut self, inputs: &Receiver<Input>) {
+    pub(crate) fn publish_first_status(&mut self, inputs: &Receiver<Input>) {
         inputs.try_iter().for_each(|input| self.handle_input(input));
         *self.handle.status.lock() = self.uploader.status();
     }
 
     /// Runs until `Input::Stop`, and then until the last entries are uploaded, the target fails or the flush times out.
-    pub fn run(mut self, inputs: &Receiver<Input>) {
+    pub(crate) fn run(mut self, inputs: &Receiver<Input>) {
         let mut stopped: Option<std::time::Instant> = None;
         let mut wait = STEP_INTERVAL;
         while !stopped.is_some_and(|at| self.uploader.is_flushed() || at.elapsed() >= super::FLUSH_TIMEOUT) {
@@ -141,9 +138,7 @@ impl Driver {
 
     fn handle_input(&mut self, input: Input) {
         match input {
-            Input::Observed(observation, consistent_index) => {
-                self.uploader.observe_with(&observation, consistent_index)
-            }
+            Input::Observed(observation) => self.uploader.observe(&observation),
             Input::Finished(lane, result) => self.uploader.finish(self.handle.started.elapsed(), lane, result),
             Input::Snapshot(waiter) => {
                 self.handle.observe(&self.node, None);

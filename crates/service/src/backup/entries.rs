@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api::pb::raftpb::Entry;
-use backup::uploader::{Log, LogError};
-use member::stats::Progress;
+use backup::{Log, LogError};
+use member::Progress;
 use wal::{Tail, WalError};
 use world::DynDisk;
 
@@ -26,10 +26,10 @@ impl Reader {
 
 /// Such an error counts as damage if it repeats.
 fn is_io_error(error: &WalError) -> bool {
-    matches!(error, WalError::Disk { source, .. } if world::disk::is_io_error(source))
+    matches!(error, WalError::Disk { source, .. } if world::is_io_error(source))
 }
 
-pub struct WalEntries {
+pub(crate) struct WalEntries {
     disk: DynDisk,
     dir: PathBuf,
     progress: Arc<Progress>,
@@ -40,7 +40,7 @@ pub struct WalEntries {
 }
 
 impl WalEntries {
-    pub fn new(
+    pub(crate) fn new(
         disk: DynDisk,
         dir: PathBuf,
         progress: Arc<Progress>,
@@ -120,7 +120,7 @@ impl WalEntries {
 
 impl Log for WalEntries {
     fn read(&mut self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
-        let (index, term, _) = self.progress.position();
+        let member::Position { index, term, .. } = self.progress.position();
         self.read_committed((index.0, term.0), first, last, max_bytes)
     }
 }
@@ -139,7 +139,7 @@ mod tests {
     /// Writes three segments of three entries each, which are larger than a reader's buffer.
     fn three_segments() -> (SimDisk, WalEntries) {
         let disk = SimDisk::new();
-        let mut wal = wal::Wal::create(&disk.dyn_disk(), Path::new(DIR), b"metadata").unwrap();
+        let mut wal = wal::Wal::create(&disk.dyn_disk(), Path::new(DIR), b"metadata", wal::Options::default()).unwrap();
         for index in 1..=9 {
             let entry = Entry {
                 term: Some(1),

@@ -11,22 +11,22 @@ const MAX_HELD: usize = 64;
 const MIN_FREE_DIVISOR: u64 = 4;
 
 #[derive(Default)]
-pub struct WalHold {
+pub(crate) struct WalHold {
     needed_index: AtomicU64,
 }
 
-pub fn has_room(directory: &Path, bytes: u64) -> bool {
+pub(crate) fn has_room(directory: &Path, bytes: u64) -> bool {
     let stat = rustix::fs::statvfs(directory);
     stat.is_ok_and(|stat| stat.f_bavail >= stat.f_blocks / MIN_FREE_DIVISOR + bytes / stat.f_frsize.max(1))
 }
 
 impl WalHold {
-    pub fn set(&self, needed_index: u64) {
+    pub(crate) fn set(&self, needed_index: u64) {
         self.needed_index.store(needed_index, Ordering::Relaxed);
     }
 
     /// The number of newest WAL segments that the backup needs; 0 if the disk is short of space.
-    pub fn segments(&self, disk: &DynDisk, wal_dir: &Path) -> usize {
+    pub(crate) fn segments(&self, disk: &DynDisk, wal_dir: &Path) -> usize {
         let needed = self.needed_index.load(Ordering::Relaxed);
         let Ok(names) = wal::segments(disk, wal_dir) else { return 0 };
         let first = names.iter().rposition(|name| name.index <= needed).unwrap_or(0);

@@ -18,8 +18,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ::backup::Target;
-use ::backup::uploader::{self, Observation, Position, Status};
+use ::backup::{Observation, Position, Status, Target};
 use api::pb::quorate::BackupStatusResponse;
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
@@ -28,7 +27,7 @@ use world::DynDisk;
 
 use crate::node::{BackupControl, Node};
 use driver::{Driver, Input};
-pub use hold::WalHold;
+pub(crate) use hold::WalHold;
 use snapshots::Pinned;
 
 /// The time between observations, and so the usual precision of `--to-time`.
@@ -42,7 +41,7 @@ const LATE_SECONDS: u64 = 60;
 const OVERLAYFS_MAGIC: i128 = 0x794c_7630;
 
 #[derive(Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub target: Target,
     /// The time between snapshots.
     pub interval: Duration,
@@ -54,7 +53,7 @@ pub struct Settings {
 
 /// The state that the gRPC handlers share with the backup's threads.
 #[derive(Clone)]
-pub struct Handle {
+pub(crate) struct Handle {
     target: String,
     started: Instant,
     inputs: Sender<Input>,
@@ -63,14 +62,14 @@ pub struct Handle {
 }
 
 /// The running backup.
-pub struct Backup {
+pub(crate) struct Backup {
     node: Arc<Node>,
     handle: Handle,
     flushed: Receiver<()>,
 }
 
 /// Starts the backup of a member.
-pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io::Result<Backup> {
+pub(crate) fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io::Result<Backup> {
     let target = settings.target.to_string();
     let fields = [
         field("target", &target),
@@ -106,7 +105,7 @@ pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io
     node.set_backup(handle.clone());
     tokio::spawn(sample(node.clone(), handle.clone()));
     tokio::spawn(monitor(node.clone(), handle.clone(), member_dir));
-    host::threads::spawn("backup", move || {
+    host::spawn_thread("backup", move || {
         driver.run(&received);
         let _ = done.send(());
     })?;
@@ -120,7 +119,7 @@ fn is_overlay(path: &Path) -> bool {
 
 impl Backup {
     /// Uploads every applied entry, unless the target fails or takes too long.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         let last = self.handle.observe(&self.node, None);
         self.handle.send(Input::Stop);
         let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
@@ -139,20 +138,23 @@ impl Handle {
     }
 
     fn observe(&self, node: &Node, confirmed: Option<Duration>) -> Position {
-        let ((index, _, revision), consistent_index) = node.progress().position_and_consistent_index();
-        let (index, members) = (index.0, node.cluster().members());
+        let (position, members) = (node.progress().position(), node.cluster().members());
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let ids = members.iter().map(|member| member.id);
-        let applied = Position { index, revision };
+        let applied = Position {
+            index: position.index.0,
+            revision: position.revision,
+        };
         let observation = Observation {
             at: self.started.elapsed(),
             wall: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX),
             applied,
+            consistent_index: position.consistent_index.0,
             confirmed,
-            rank: uploader::rank(node.member_id().0, node.progress().leader(), ids),
+            rank: ::backup::uploader_rank(node.member_id().0, node.progress().leader(), ids),
             is_alone: members.len() == 1,
         };
-        self.send(Input::Observed(observation, consistent_index.0));
+        self.send(Input::Observed(observation));
         applied
     }
 }

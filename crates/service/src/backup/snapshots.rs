@@ -13,9 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use backend::{Bucket, ReadView, RevisionKey, schema};
-use backup::uploader::Position;
-use backup::{Target, snapshot};
-use member::maintenance::budget::Urgency;
+use backup::{Position, Target};
+use member::Urgency;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -46,7 +45,7 @@ struct Image {
 
 /// The snapshot in progress.
 #[derive(Default)]
-pub struct Pinned {
+pub(crate) struct Pinned {
     image: Mutex<Option<Image>>,
     /// A caller or a shutdown waits for this snapshot, or for the next.
     pub is_awaited: AtomicBool,
@@ -59,7 +58,7 @@ impl Pinned {
         }
     }
 
-    pub fn pin(&self, node: &Arc<Node>) -> io::Result<Position> {
+    pub(crate) fn pin(&self, node: &Arc<Node>) -> io::Result<Position> {
         let (done, committed) = oneshot::channel();
         let stopped = || io::Error::other("the member is stopping");
         node.committer().send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
@@ -82,13 +81,13 @@ impl Pinned {
         Ok(Position { index, revision })
     }
 
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         *self.image.lock() = None;
     }
 
-    pub fn upload(&self, target: &Target, path: &str) -> io::Result<()> {
+    pub(crate) fn upload(&self, target: &Target, path: &str) -> io::Result<()> {
         let size = self.image.lock().as_ref().map_or(0, |image| image.size);
-        let mut writer = snapshot::Writer::new(target.create_object(path, size)?);
+        let mut writer = backup::SnapshotWriter::new(target.create_object(path, size)?);
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Some(len) = self.read(&mut buffer)? {
             writer.write(&buffer[..len])?;
@@ -121,7 +120,7 @@ impl Pinned {
     }
 
     /// Whether the view should be released now. Never blocks.
-    pub fn should_spool(&self, database_size: u64) -> bool {
+    pub(crate) fn should_spool(&self, database_size: u64) -> bool {
         let is_costly =
             |image: &Image| database_size > image.max_database_size || image.progressed.elapsed() > STALL_TIMEOUT;
         let image = self.image.try_lock();
@@ -130,7 +129,7 @@ impl Pinned {
     }
 
     /// Releases the view. Without room for the rest of the image, the snapshot fails and is retried later.
-    pub fn spool(&self, directory: &Path) {
+    pub(crate) fn spool(&self, directory: &Path) {
         if let Some(image) = self.image.lock().as_mut()
             && let Source::View(copy) = &image.source
         {

@@ -8,10 +8,7 @@ use api::pb::etcdserverpb as pb;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::Encoded;
-use member::apply::Response;
-use member::auth::{AuthResponse, check_name, password};
-use member::propose::Body;
-use member::request::{AuthRequest, Request};
+use member::{AuthRequest, AuthResponse, Body, Request, Response, check_name};
 use telemetry::log::{self, error_field, field};
 
 use super::decode;
@@ -20,7 +17,7 @@ use crate::auth::Caller;
 use crate::node::{Node, encode};
 
 /// Handles the Auth methods whose request is proposed unchanged.
-pub async fn propose(node: Arc<Node>, caller: Caller, body: Body, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn propose(node: Arc<Node>, caller: Caller, body: Body, message: Bytes) -> Result<Encoded, Status> {
     // A malformed request must not enter the Raft log.
     let request = Request::read(body, message.clone());
     let request =
@@ -59,7 +56,7 @@ fn encode_response(node: &Node, response: Response) -> Result<Encoded, Status> {
 }
 
 /// Handles UserAdd. The Raft entry holds the password's hash, never the password.
-pub async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::AuthUserAddRequest = decode(message)?;
     check_name(&request.name)?;
     if !request.options.is_some_and(|options| options.no_password) {
@@ -69,7 +66,7 @@ pub async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) -> Result
 }
 
 /// Handles UserChangePassword. After a change to an empty password, no password authenticates the user.
-pub async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::AuthUserChangePasswordRequest = decode(message)?;
     if !request.password.is_empty() {
         request.hashed_password = node.hash_password(&caller, std::mem::take(&mut request.password)).await?;
@@ -82,7 +79,7 @@ pub async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) ->
 
 /// Handles Authenticate. This member verifies the password, so the Raft entry holds only the user name and the token
 /// prefix. If the auth revision changes in between, it verifies the password again, until the request timeout.
-pub async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::AuthenticateRequest = decode(message)?;
     node.read_index().await?;
     let deadline = Instant::now() + node.limits().request_timeout;
@@ -120,7 +117,7 @@ async fn check_password(node: &Node, caller: &Caller, request: &pb::Authenticate
     let (stored_hash, revision) = node.auth().password_of(&request.name).map_err(log_rejection)?;
     let given = request.password.clone();
     // Verifying costs a bcrypt hash, which must not block a connection thread.
-    let compare = move || password::matches(&given, &stored_hash);
+    let compare = move || member::password_matches(&given, &stored_hash);
     if node.pools().passwords.run(caller.client(), compare).await? {
         Ok(revision)
     } else {

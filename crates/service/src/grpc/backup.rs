@@ -8,12 +8,12 @@ use http2::Encoded;
 
 use crate::node::Node;
 
-pub async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
+pub(crate) async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
     let response = node.backup().map_or_else(BackupStatusResponse::default, |backup| backup.report());
     Ok(Encoded::message(&response))
 }
 
-pub async fn snapshot(node: Arc<Node>) -> Result<Encoded, Status> {
+pub(crate) async fn snapshot(node: Arc<Node>) -> Result<Encoded, Status> {
     let disabled = || Status::new(Code::FailedPrecondition, "this member has no --backup-to");
     let backup = node.backup().ok_or_else(disabled)?;
     // The snapshot must include every write that the caller has seen acknowledged.

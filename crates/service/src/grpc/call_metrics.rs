@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Instant;
 
 use api::{Code, Status};
-use gateway::grpc::count;
+use gateway::count_call;
 use http2::CallEvent;
 use telemetry::metrics::Metrics;
 
 /// A call in flight. Dropping it counts the call as handled.
-pub struct CallMetrics {
+pub(crate) struct CallMetrics {
     metrics: Arc<Metrics>,
     method_index: usize,
     started: Instant,
@@ -18,8 +18,8 @@ pub struct CallMetrics {
 }
 
 impl CallMetrics {
-    pub fn begin(metrics: &Arc<Metrics>, method_index: usize) -> CallMetrics {
-        count(metrics, method_index, CallEvent::Started);
+    pub(crate) fn begin(metrics: &Arc<Metrics>, method_index: usize) -> CallMetrics {
+        count_call(metrics, method_index, CallEvent::Started);
         CallMetrics {
             metrics: metrics.clone(),
             method_index,
@@ -29,15 +29,15 @@ impl CallMetrics {
         }
     }
 
-    pub fn received(&self, bytes: usize) {
-        count(&self.metrics, self.method_index, CallEvent::Received { bytes });
+    pub(crate) fn received(&self, bytes: usize) {
+        count_call(&self.metrics, self.method_index, CallEvent::Received { bytes });
     }
 
-    pub fn sent(&self, bytes: usize) {
-        count(&self.metrics, self.method_index, CallEvent::Sent { bytes });
+    pub(crate) fn sent(&self, bytes: usize) {
+        count_call(&self.metrics, self.method_index, CallEvent::Sent { bytes });
     }
 
-    pub fn set_result<T>(&self, result: &Result<T, Status>) {
+    pub(crate) fn set_result<T>(&self, result: &Result<T, Status>) {
         let code = result.as_ref().map_or_else(|status| status.code, |_| Code::Ok);
         self.code.store(code as u8, Relaxed);
     }
@@ -46,6 +46,6 @@ impl CallMetrics {
 impl Drop for CallMetrics {
     fn drop(&mut self) {
         let (code, took) = (self.code.load(Relaxed), self.started.elapsed());
-        count(&self.metrics, self.method_index, CallEvent::Handled { code, took });
+        count_call(&self.metrics, self.method_index, CallEvent::Handled { code, took });
     }
 }

@@ -5,16 +5,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::methods::{Entry, Method};
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::quorate::{
     MetricsResponse, PrefixQuota, QuotasRequest, QuotasResponse, Request, SpaceRequest, TrafficRequest, TrafficResponse,
 };
-use api::{Code, Error, Status};
+use api::{Code, Error, Method, MethodEntry, Status};
 use bytes::Bytes;
 use compat::strconv::{escape, parse_escaped};
 use http2::Encoded;
-use mvcc::usage::row_under;
+use mvcc::row_under;
 use recorder::{By, Client, Exchange, Failed, Stage, key_name};
 use telemetry::metrics::{Format, render};
 
@@ -29,16 +28,16 @@ const LARGE_READ_BYTES: u64 = 16 << 20;
 /// A read below both this size and this duration cannot be large, so its keys are not counted.
 const SMALL_READ: (u64, Duration) = (128 << 10, Duration::from_millis(5));
 
-pub async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
+pub(crate) async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
     Ok(Encoded::message(&node.report()))
 }
 
-pub async fn metrics(node: Arc<Node>) -> Result<Encoded, Status> {
+pub(crate) async fn metrics(node: Arc<Node>) -> Result<Encoded, Status> {
     let text = String::from_utf8_lossy(&render(&node.metrics().collect(), Format::Text)).into_owned();
     Ok(Encoded::message(&MetricsResponse { text }))
 }
 
-pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: SpaceRequest = decode(message)?;
     let mut space = node.store().space(&request.prefix, key_name);
     let table = node.prefix_quotas().table();
@@ -56,7 +55,7 @@ pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::message(&space))
 }
 
-pub async fn quotas(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn quotas(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     if decode::<QuotasRequest>(message)?.linearizable {
         node.read_index().await?;
     }
@@ -75,7 +74,7 @@ pub async fn quotas(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
     }))
 }
 
-pub async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: TrafficRequest = decode(message)?;
     let invalid = |text| Status::new(Code::InvalidArgument, text);
     let by = By::parse(&request.by).ok_or_else(|| invalid("by must be prefix, user, address or key"))?;
@@ -127,7 +126,13 @@ pub(super) fn record_refusal(node: &Node, method: Method, request: &[u8], caller
 }
 
 /// Records the error of a call, unless its client has left or will retry it elsewhere.
-pub(super) fn record_failure(node: &Node, entry: &Entry, request: &[u8], address: Option<SocketAddr>, status: &Status) {
+pub(super) fn record_failure(
+    node: &Node,
+    entry: &MethodEntry,
+    request: &[u8],
+    address: Option<SocketAddr>,
+    status: &Status,
+) {
     if status.code == Code::Canceled || status.unprocessed {
         return;
     }

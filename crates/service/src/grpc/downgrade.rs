@@ -10,15 +10,13 @@ use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::Encoded;
-use member::cluster::Version;
-use member::duties::set_downgrade;
-use member::propose::Body;
+use member::{Body, Version, set_downgrade};
 use telemetry::log::{self, error_field};
 
 use super::decode;
 use crate::node::Node;
 
-pub async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DowngradeRequest = decode(message)?;
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => drop(validate(&node, &request.version).await?),

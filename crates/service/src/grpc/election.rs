@@ -23,7 +23,7 @@ const NO_LEADER: &str = "election: no leader";
 const NO_KEY: &str = "\"leader\" field must be provided";
 
 /// Handles Campaign. It responds once the client is the leader.
-pub async fn campaign(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn campaign(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: CampaignRequest = decode(message)?;
     let session = Session::open(client, request.lease).await?;
     let (entry, _) = session
@@ -43,7 +43,7 @@ pub async fn campaign(client: InternalClient, message: Bytes) -> Result<Encoded,
 }
 
 /// Handles Proclaim: the leader updates its value without a new election.
-pub async fn proclaim(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn proclaim(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: ProclaimRequest = decode(message)?;
     let leader = request.leader.ok_or_else(|| election_error(NO_KEY))?;
     let session = Session::open(client, leader.lease).await?;
@@ -52,7 +52,7 @@ pub async fn proclaim(client: InternalClient, message: Bytes) -> Result<Encoded,
 }
 
 /// Handles Resign. It succeeds without effect if the key no longer exists.
-pub async fn resign(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn resign(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: ResignRequest = decode(message)?;
     let leader = request.leader.ok_or_else(|| election_error(NO_KEY))?;
     let session = Session::open(client, leader.lease).await?;
@@ -61,7 +61,7 @@ pub async fn resign(client: InternalClient, message: Bytes) -> Result<Encoded, S
 }
 
 /// Handles Leader. The leader is the oldest key under the election's name.
-pub async fn leader(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn leader(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: LeaderRequest = decode(message)?;
     let found: pb::RangeResponse = client.call(Method::Range, &oldest_key_request(&request.name)).await?;
     let kv = found.kvs.into_iter().next().ok_or_else(|| election_error(NO_LEADER))?;
@@ -72,7 +72,11 @@ pub async fn leader(client: InternalClient, message: Bytes) -> Result<Encoded, S
 }
 
 /// Handles Observe: streams each leader and each of its proclamations, until the client cancels.
-pub async fn observe(client: InternalClient, mut requests: Requests, responses: Responses) -> Result<(), Status> {
+pub(crate) async fn observe(
+    client: InternalClient,
+    mut requests: Requests,
+    responses: Responses,
+) -> Result<(), Status> {
     let request: LeaderRequest = decode(requests.single().await?)?;
     tokio::select! {
         result = stream_leaders(&client, &request.name, &responses) => result,

@@ -33,7 +33,7 @@ impl Rpc for Services {
         if let Some(index) = self.method_index(call.path) {
             let (caller, error) = (Caller::Gateway(call.metadata), Status::new(api::Code::PermissionDenied, reason));
             self.node
-                .record_call(&api::methods::METHODS[index], &caller, &Bytes::new(), Some(&error), None);
+                .record_call(&api::METHODS[index], &caller, &Bytes::new(), Some(&error), None);
         }
     }
 

@@ -7,7 +7,7 @@ use api::pb::health::{HealthCheckRequest, HealthCheckResponse, HealthListRespons
 use api::{Code, Status};
 use bytes::Bytes;
 use http2::Encoded;
-use member::fitness::Cause;
+use member::Cause;
 
 use super::decode;
 use super::streams::{Requests, Responses};
@@ -26,7 +26,7 @@ fn status(node: &Node) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
 }
 
-pub fn check(node: &Node, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) fn check(node: &Node, message: Bytes) -> Result<Encoded, Status> {
     let request: HealthCheckRequest = decode(message)?;
     if !SERVICES.contains(&request.service.as_str()) {
         return Err(Status::new(Code::NotFound, "unknown service"));
@@ -34,14 +34,14 @@ pub fn check(node: &Node, message: Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::message(&status(node)))
 }
 
-pub fn list(node: &Node) -> Result<Encoded, Status> {
+pub(crate) fn list(node: &Node) -> Result<Encoded, Status> {
     let statuses: HashMap<String, HealthCheckResponse> =
         SERVICES.iter().map(|name| ((*name).to_owned(), status(node))).collect();
     Ok(Encoded::message(&HealthListResponse { statuses }))
 }
 
 /// Sends the status, and then each change.
-pub async fn watch(node: &Node, mut requests: Requests, responses: Responses) -> Result<(), Status> {
+pub(crate) async fn watch(node: &Node, mut requests: Requests, responses: Responses) -> Result<(), Status> {
     let request: HealthCheckRequest = decode(requests.single().await?)?;
     let current = || match SERVICES.contains(&request.service.as_str()) {
         true => status(node),

@@ -36,7 +36,7 @@ pub(super) enum WatchUpdate {
 
 impl InternalClient {
     /// Makes a unary call.
-    pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
+    pub(crate) async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
         let entry = METHODS
             .iter()
             .find(|entry| entry.method == method)
@@ -52,7 +52,7 @@ impl InternalClient {
     }
 
     /// Starts a watch, which runs until the result is dropped.
-    pub fn watch(&self, create: pb::WatchCreateRequest) -> InternalWatch {
+    pub(crate) fn watch(&self, create: pb::WatchCreateRequest) -> InternalWatch {
         let (requests, incoming) = mpsc::channel(1);
         let (outgoing, responses) = mpsc::channel(WATCH_BUFFER);
         let request = pb::WatchRequest {
@@ -76,7 +76,7 @@ impl InternalClient {
 fn to_internal_error(status: Status) -> Status {
     match status.code {
         Code::Canceled => status,
-        _ if member::prefix_quota::is_rejection(&status) => status,
+        _ if member::is_rejection(&status) => status,
         _ => Status::new(Code::Unknown, status.message),
     }
 }
@@ -88,7 +88,7 @@ pub(super) struct InternalWatch {
 
 impl InternalWatch {
     /// Waits for events or a compaction, and skips all other responses.
-    pub async fn next(&mut self) -> Result<WatchUpdate, Status> {
+    pub(crate) async fn next(&mut self) -> Result<WatchUpdate, Status> {
         while let Some(response) = self.responses.recv().await {
             let response =
                 pb::WatchResponse::decode(response).map_err(|error| Status::new(Code::Internal, error.to_string()))?;

@@ -11,12 +11,7 @@ use api::pb::etcdserverpb as pb;
 use api::{Code, Status};
 use bytes::Bytes;
 use http2::{Encoded, Regenerator, Reply};
-use member::admission::mixed::Precheck;
-use member::apply::Response;
-use member::auth::{Auth, AuthInfo};
-use member::propose::Body;
-use member::quota;
-use member::request::Request;
+use member::{Auth, AuthInfo, Body, Precheck, Request, Response};
 use parking_lot::Mutex;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use recorder::Counts;
@@ -42,7 +37,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) const EXPORT_KEYS: u64 = 10_001;
 
 /// Handles Range. A short read that needs neither a read index nor a permission check completes without a future.
-pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes, is_direct: bool) -> Reply {
+pub(crate) fn range(
+    node: &Arc<Node>,
+    mut tracker: RequestTracker,
+    caller: Caller,
+    message: Bytes,
+    is_direct: bool,
+) -> Reply {
     let request = match decode_range(message.clone()) {
         Ok(request) => request,
         Err(status) => return reply_now(tracker, Err(status)),
@@ -190,7 +191,7 @@ fn finish_range<T>(node: &Node, result: Result<T, mvcc::MvccError>, started: Ins
 }
 
 /// Handles RangeStream: a Range response in several messages, all at one revision.
-pub async fn range_stream(
+pub(crate) async fn range_stream(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
@@ -296,10 +297,10 @@ fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::R
 }
 
 /// Handles Put: validates it, checks the database quota, proposes it, and responds once this member has applied it.
-pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::PutRequest = decode(message.clone())?;
     mvcc::check::put(&request)?;
-    node.check_quota(quota::put_cost(&request)).await?;
+    node.check_quota(member::put_cost(&request)).await?;
     match node.propose_within_quotas(&caller, Request::Put(request), message).await? {
         Response::Put(mut response) => {
             node.fill_header(&mut response.header);
@@ -310,7 +311,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
 }
 
 /// Handles DeleteRange. It skips the database quota, so that a full database still accepts deletes.
-pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
     match node.propose_within_quotas(&caller, Request::DeleteRange(request), message).await? {
@@ -323,8 +324,8 @@ pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
 }
 
 /// Handles Txn. A read-only transaction bypasses the Raft log, like a Range.
-pub fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes) -> Reply {
-    let request: pb::TxnRequest = match api::nested::check_depth(&message).and_then(|()| decode(message.clone())) {
+pub(crate) fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes) -> Reply {
+    let request: pb::TxnRequest = match api::check_depth(&message).and_then(|()| decode(message.clone())) {
         Ok(request) => request,
         Err(status) => return reply_now(tracker, Err(status)),
     };
@@ -337,7 +338,7 @@ pub fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, messag
         return reply_later(tracker, async move { read_txn(node, &caller, request).await });
     }
     reply_later(tracker, async move {
-        node.check_quota(quota::txn_cost(&request)).await?;
+        node.check_quota(member::txn_cost(&request)).await?;
         let precheck = Precheck::of(&request, node.cluster().version());
         if precheck != Precheck::None {
             Box::pin(check_reads(&node, &caller, &request, precheck)).await?;
@@ -425,7 +426,7 @@ fn finish_txn(node: &Node, mut response: pb::TxnResponse) -> Encoded {
 
 /// Handles Compact. With `physical`, it responds once the compacted revisions are deleted from the database. As in
 /// etcd, only the proposal has a timeout.
-pub async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     // The applier validates the revision. Decoding here keeps malformed requests out of the Raft log.
     let request: pb::CompactionRequest = decode(message.clone())?;
     match node.propose(Body::Compaction, &message).await? {

@@ -7,11 +7,7 @@ use api::{Code, LeaseId, Status};
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use http2::Encoded;
-use member::apply::Response;
-use member::auth::{Auth, AuthInfo};
-use member::propose::Body;
-use member::quota;
-use member::request::Request;
+use member::{Auth, AuthInfo, Body, Request, Response};
 use parking_lot::Mutex;
 
 use super::kv::unexpected_response;
@@ -25,10 +21,10 @@ use crate::node::{Node, encode};
 const MAX_RENEWALS: usize = 4096;
 
 /// Handles LeaseGrant. For ID 0, this member chooses the ID before it proposes, so that all members apply the same one.
-pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::LeaseGrantRequest = decode(message.clone())?;
     node.require_user(&caller).await?;
-    node.check_quota(quota::lease_cost(&request)).await?;
+    node.check_quota(member::lease_cost(&request)).await?;
     let raw = if request.id == 0 {
         request.id = node.ids().next_lease().0;
         encode(&request)
@@ -45,7 +41,7 @@ pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
 }
 
 /// Handles LeaseRevoke. It deletes the lease's keys, so it takes the path of a write.
-pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request = decode(message.clone())?;
     node.require_user(&caller).await?;
     match node.propose_within_quotas(&caller, Request::LeaseRevoke(request), message).await? {
@@ -59,7 +55,7 @@ pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<E
 
 /// Handles a LeaseKeepAlive stream: one response per request, in order, with TTL 0 for an unknown lease. Renewals run
 /// concurrently, so that they share a leadership confirmation or a call to the leader.
-pub async fn keep_alive(
+pub(crate) async fn keep_alive(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
@@ -129,7 +125,7 @@ async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, 
 }
 
 /// Handles LeaseTimeToLive. An unknown lease has TTL -1.
-pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::LeaseTimeToLiveRequest = decode(message)?;
     let id = LeaseId(request.id);
     let check = |auth: &Auth, auth_info: &AuthInfo| match request.keys {
@@ -157,7 +153,7 @@ pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
 }
 
 /// Handles LeaseLeases, as a linearizable read.
-pub async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let _: pb::LeaseLeasesRequest = decode(message)?;
     node.read_index().await?;
     let auth_info = node.require_user(&caller).await?;

@@ -11,7 +11,7 @@ use super::session::Session;
 use super::{Method, decode};
 
 /// Handles Lock. It responds once the client holds the lock, which lasts until the key is deleted or the lease expires.
-pub async fn lock(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn lock(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: LockRequest = decode(message)?;
     let session = Session::open(client, request.lease).await?;
     let (entry, header) = session.acquire(request.name, Bytes::new(), "mutex: session is expired").await?;
@@ -19,7 +19,7 @@ pub async fn lock(client: InternalClient, message: Bytes) -> Result<Encoded, Sta
 }
 
 /// Handles Unlock by deleting the lock's key.
-pub async fn unlock(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn unlock(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: UnlockRequest = decode(message)?;
     let delete = pb::DeleteRangeRequest {
         key: request.key,

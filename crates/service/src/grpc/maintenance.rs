@@ -8,14 +8,11 @@ use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::{Code, MemberId, Status};
 use aws_lc_rs::digest::{Context, SHA256};
-use backend::BackendError;
-use backend::checksums::VerifiedImage;
+use backend::{BackendError, VerifiedImage};
 use bytes::Bytes;
 use compat::sizes;
 use http2::Encoded;
-use member::apply::Response;
-use member::maintenance::budget::Urgency;
-use member::propose::Body;
+use member::{Body, Response, Urgency};
 use prost::Message;
 use telemetry::log::{self, field};
 
@@ -30,7 +27,7 @@ fn unknown_error(error: impl std::fmt::Display) -> Status {
 }
 
 /// Handles Status from local state, so it works without a quorum.
-pub async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
+pub(crate) async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
     let progress = node.progress();
     let downgrade = node.cluster().downgrade();
     let mut errors = Vec::new();
@@ -63,7 +60,7 @@ pub async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
 }
 
 /// Handles Alarm. Get, Activate and Deactivate all go through the Raft log.
-pub async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::AlarmRequest = decode(message.clone())?;
     match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => drop(node.require_user(&caller).await?),
@@ -86,7 +83,7 @@ pub async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
 }
 
 /// Handles MoveLeader. It responds once this member knows the new leader.
-pub async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MoveLeaderRequest = decode(message)?;
     node.move_leader(MemberId(request.target_id)).await?;
     // etcd sends no header here.
@@ -94,7 +91,7 @@ pub async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encoded, Sta
 }
 
 /// Handles Defragment. It responds once the free space is reclaimed. Other requests are served meanwhile.
-pub async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
+pub(crate) async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
     log::info("starting defragment", &[]);
     node.defragment_after_readers().await?;
     log::info("finished defragment", &[]);
@@ -102,7 +99,7 @@ pub async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
 }
 
 /// Handles Hash: commits, and then hashes the whole database.
-pub async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
+pub(crate) async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
     node.commit().await?;
     let task_node = node.clone();
     let scan = move || {
@@ -118,7 +115,7 @@ pub async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
 }
 
 /// Handles HashKV: hashes the key-value history up to a revision.
-pub async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::HashKvRequest = decode(message)?;
     let task_node = node.clone();
     let scan = move || {
@@ -143,7 +140,7 @@ const EARLY_COMMIT_WARNING: &str = "this snapshot may lack acknowledged writes, 
 
 /// Handles Snapshot: streams the database file, then its SHA-256. Chunks are read as the client accepts them, so a slow
 /// client holds no thread, and one slice of the file. Its read view does keep pages from being reused.
-pub async fn snapshot(
+pub(crate) async fn snapshot(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,

@@ -7,7 +7,7 @@ use api::pb::etcdserverpb as pb;
 use api::{Error, MemberId, Status};
 use bytes::Bytes;
 use http2::Encoded;
-use member::cluster::{Member, id};
+use member::Member;
 
 use super::decode;
 use crate::auth::Caller;
@@ -17,7 +17,7 @@ use crate::node::to_pb;
 /// The maximum part of a caller's timeout that is reserved for the response to reach it.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
-pub async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberListRequest = decode(message)?;
     if request.linearizable {
         node.read_index().await?;
@@ -43,12 +43,12 @@ fn normalize_peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     Ok(urls)
 }
 
-pub async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberAddRequest = decode(message)?;
     let peer_urls = normalize_peer_urls(&request.peer_ur_ls)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let member = Member {
-        id: id::member_id(&peer_urls, "", Some(now)).0,
+        id: member::derive_member_id(&peer_urls, "", Some(now)).0,
         peer_urls,
         is_learner: request.is_learner,
         ..Member::default()
@@ -61,7 +61,7 @@ pub async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     }))
 }
 
-pub async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberRemoveRequest = decode(message)?;
     let members = node.remove_member(MemberId(request.id)).await?;
     Ok(Encoded::message(&pb::MemberRemoveResponse {
@@ -70,7 +70,7 @@ pub async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
     }))
 }
 
-pub async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberUpdateRequest = decode(message)?;
     // "Member not found" takes precedence over invalid URLs.
     let peer_urls = match node.cluster().member(MemberId(request.id)) {
@@ -90,7 +90,7 @@ pub async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> 
 }
 
 /// Handles MemberPromote. It waits for a lagging learner until shortly before the caller's deadline.
-pub async fn promote(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
+pub(crate) async fn promote(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberPromoteRequest = decode(message)?;
     node.catch_up_for_jwt(&caller).await?;
     node.require_root(&caller).await?;

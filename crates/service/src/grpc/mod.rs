@@ -30,14 +30,13 @@ use std::sync::Arc;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route};
-use lifecycle::machine::policy::{self, Recovery, Refusal, Rules};
+use lifecycle::{Recovery, Refusal, Rules};
 use prost::{Message, Name};
 
 use crate::auth::Caller;
-pub use crate::node::storage_version;
 use crate::node::{AuditedCall, Node};
-pub use ::gateway::grpc::{count, route};
-pub use api::methods::{Entry, METHODS, Method, Shape};
+pub(crate) use ::gateway::{count_call, grpc_route};
+pub(crate) use api::{METHODS, Method, MethodEntry};
 use internal_client::InternalClient;
 use status::to_transport;
 use streams::{Requests, Responses};
@@ -45,12 +44,12 @@ use tracker::{RequestTracker, TracedStream};
 
 /// All services of a member.
 #[derive(Clone)]
-pub struct Services {
+pub(crate) struct Services {
     node: Arc<Node>,
 }
 
 impl Services {
-    pub fn new(node: Arc<Node>) -> Arc<Services> {
+    pub(crate) fn new(node: Arc<Node>) -> Arc<Services> {
         Arc::new(Services { node })
     }
 
@@ -73,7 +72,7 @@ impl Services {
         })
     }
 
-    fn serve_unary(&self, entry: &'static Entry, caller: Caller, message: Bytes) -> Reply {
+    fn serve_unary(&self, entry: &'static MethodEntry, caller: Caller, message: Bytes) -> Reply {
         if let Err(status) = self.precheck(entry, &caller, Some(&message)) {
             self.node.record_call(entry, &caller, &message, Some(&status), None);
             diagnostics::record_refusal(&self.node, entry.method, &message, &caller);
@@ -119,7 +118,7 @@ impl Services {
 
     /// The checks that precede every handler, as in etcd's interceptors: the client API version, the learner's
     /// restrictions, and the leader requirement.
-    fn precheck(&self, entry: &Entry, caller: &Caller, message: Option<&Bytes>) -> Result<(), Status> {
+    fn precheck(&self, entry: &MethodEntry, caller: &Caller, message: Option<&Bytes>) -> Result<(), Status> {
         let version = match caller.client_version().map(std::str::from_utf8) {
             None => None,
             Some(Ok(version)) => Some(version),
@@ -128,7 +127,7 @@ impl Services {
         self.node.metrics().client_request(version, entry.shape.streaming());
         let (health, is_learner) = (self.node.condition().health, self.node.cluster().is_local_learner());
         let is_serializable = || message.is_some_and(|message| is_serializable(entry.method, message));
-        match policy::refusal(health, is_learner, entry.method, is_serializable) {
+        match lifecycle::refusal(health, is_learner, entry.method, is_serializable) {
             Some(Refusal::Learner) => return Err(Error::NotSupportedForLearner.into()),
             Some(Refusal::Distrusted) => return Err(self.node.distrust_error()),
             None => {}
@@ -144,7 +143,7 @@ impl Services {
 fn is_serializable(method: Method, message: &Bytes) -> bool {
     use api::pb::etcdserverpb as pb;
     let asks_for_quorum = match method {
-        Method::Txn => api::nested::check_depth(message)
+        Method::Txn => api::check_depth(message)
             .and_then(|()| decode::<pb::TxnRequest>(message.clone()))
             .map(|request| !kv::is_serializable(&request)),
         Method::MemberList => decode::<pb::MemberListRequest>(message.clone()).map(|request| request.linearizable),
@@ -155,7 +154,7 @@ fn is_serializable(method: Method, message: &Bytes) -> bool {
 
 impl http2::Service for Services {
     fn route(&self, service: &str, method: &str) -> Route {
-        route(service, method)
+        grpc_route(service, method)
     }
 
     fn unary(&self, method: MethodId, cx: Context, message: Bytes) -> Reply {
@@ -193,13 +192,13 @@ impl http2::Service for Services {
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {
-        count(self.node.metrics(), method as usize, event);
+        count_call(self.node.metrics(), method as usize, event);
     }
 }
 
 /// Calls the handler of a unary method. The wrappers here require a user or root. Permissions on keys are checked by
 /// the handlers or at apply. `is_direct` is false for one step of a larger call, which the client cannot repeat.
-fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: Bytes, is_direct: bool) -> Reply {
+fn dispatch(node: &Arc<Node>, entry: &'static MethodEntry, caller: Caller, message: Bytes, is_direct: bool) -> Reply {
     let tracker = RequestTracker::new(node.clone(), entry, message.clone(), &caller);
     let own = || node.clone();
     let internal = |caller| InternalClient {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use api::{Error, Status};
 use bytes::Bytes;
-use lifecycle::machine::policy::{self, Recovery, Refusal, Rules, Treatment};
-use member::fitness::Cause;
+use lifecycle::{Recovery, Refusal, Rules, Treatment};
+use member::Cause;
 
 use super::{Method, is_serializable};
 use crate::auth::Caller;
@@ -17,7 +17,7 @@ use crate::node::{Node, Redirectable};
 /// The client must retry the call on another member.
 pub(super) async fn admit(node: &Node, caller: &Caller, method: Method, message: &Bytes) -> Result<(), Status> {
     let is_learner = node.cluster().is_local_learner();
-    let treatment = policy::treatment(node.condition(), is_learner, method, || is_serializable(method, message));
+    let treatment = lifecycle::treatment(node.condition(), is_learner, method, || is_serializable(method, message));
     // Another member would also serve the call that this one must refuse.
     if matches!(treatment, Treatment::Redirect | Treatment::Refuse(Refusal::Distrusted)) {
         return node.admit(Redirectable { caller, method, message }).await;

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use mvcc::watch::{NO_WATCHER, RawWatchResponse};
+use mvcc::{NO_WATCHER, RawWatchResponse};
 use prost::Message;
 
 /// The part of an `mvccpb.Event` that matters here. Decoding it copies no key or value.
@@ -30,11 +30,11 @@ pub(super) struct ResumePoints {
 }
 
 impl ResumePoints {
-    pub fn requested(&mut self, start_revision: i64) {
+    pub(crate) fn requested(&mut self, start_revision: i64) {
         self.requested.push_back(start_revision);
     }
 
-    pub fn sent(&mut self, response: &RawWatchResponse) {
+    pub(crate) fn sent(&mut self, response: &RawWatchResponse) {
         let id = response.watch_id;
         let start = if response.created { self.requested.pop_front() } else { None };
         if response.canceled {
@@ -54,7 +54,7 @@ impl ResumePoints {
     }
 
     /// Whether every watcher would resume exactly where it is, after a compaction at this revision.
-    pub fn survive(&self, compacted: i64) -> bool {
+    pub(crate) fn survive(&self, compacted: i64) -> bool {
         self.next_revisions.values().all(|next| *next > compacted.max(0))
     }
 }

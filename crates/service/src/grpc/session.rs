@@ -95,7 +95,7 @@ fn first_kv_of_op(response: &pb::TxnResponse, index: usize) -> Option<&KeyValue>
 
 impl Session {
     /// Opens a session on `lease`, or on a new lease if that is 0.
-    pub async fn open(mut client: InternalClient, lease: i64) -> Result<Session, Status> {
+    pub(crate) async fn open(mut client: InternalClient, lease: i64) -> Result<Session, Status> {
         // A session removes its key after the call's deadline, when admission would drop the write.
         if let crate::auth::Caller::Grpc(context) = &mut client.caller {
             context.deadline = None;
@@ -117,7 +117,7 @@ impl Session {
     }
 
     /// Updates the key's value, if the key still has this create revision.
-    pub async fn proclaim(
+    pub(crate) async fn proclaim(
         &self,
         key: &Bytes,
         create_revision: i64,
@@ -133,7 +133,7 @@ impl Session {
     }
 
     /// Deletes the key, if it still has this create revision.
-    pub async fn release(&self, key: &Bytes, create_revision: i64) -> Result<pb::TxnResponse, Status> {
+    pub(crate) async fn release(&self, key: &Bytes, create_revision: i64) -> Result<pb::TxnResponse, Status> {
         let delete = pb::DeleteRangeRequest {
             key: key.clone(),
             ..Default::default()
@@ -185,7 +185,7 @@ impl Session {
     ///
     /// A separate task deletes the key if the client cancels while waiting, or the member stops. Otherwise the key
     /// would block the queue until its lease expires.
-    pub async fn acquire(
+    pub(crate) async fn acquire(
         self,
         name: Bytes,
         value: Bytes,

@@ -11,7 +11,7 @@ use super::call_metrics::CallMetrics;
 use super::status::from_transport;
 
 /// Messages from the client.
-pub enum Requests {
+pub(crate) enum Requests {
     Http2(MessageReceiver),
     /// Also used by the internal client, whose calls have no metrics.
     Gateway(mpsc::Receiver<Bytes>, Option<Arc<CallMetrics>>),
@@ -19,14 +19,14 @@ pub enum Requests {
 
 /// Messages to the client. Sending waits while the client is slow, so handlers await [`Responses::ready`] before they
 /// build a large message.
-pub enum Responses {
+pub(crate) enum Responses {
     Http2(MessageSender),
     Gateway(mpsc::Sender<Bytes>, Option<Arc<CallMetrics>>),
 }
 
 impl Requests {
     /// The next message; `None` once the client has closed its side.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         match self {
             Requests::Http2(receiver) => receiver.message().await.map_err(from_transport),
             Requests::Gateway(receiver, metrics) => {
@@ -40,7 +40,7 @@ impl Requests {
     }
 
     /// The request of a server-streaming call.
-    pub async fn single(&mut self) -> Result<Bytes, Status> {
+    pub(crate) async fn single(&mut self) -> Result<Bytes, Status> {
         self.next()
             .await?
             .ok_or_else(|| Status::new(Code::Internal, "the request has no message"))
@@ -48,7 +48,7 @@ impl Requests {
 }
 
 impl Responses {
-    pub async fn send(&self, message: Encoded) -> Result<(), Status> {
+    pub(crate) async fn send(&self, message: Encoded) -> Result<(), Status> {
         match self {
             Responses::Http2(sender) => sender.send(message).await.map_err(|_| client_cancelled()),
             Responses::Gateway(sender, metrics) => {
@@ -62,7 +62,7 @@ impl Responses {
     }
 
     /// Whether a message can be sent without waiting.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         match self {
             Responses::Http2(sender) => sender.is_ready(),
             Responses::Gateway(sender, _) => sender.capacity() > 0 && !sender.is_closed(),
@@ -70,7 +70,7 @@ impl Responses {
     }
 
     /// Waits until a message can be sent.
-    pub async fn ready(&self) -> Result<(), Status> {
+    pub(crate) async fn ready(&self) -> Result<(), Status> {
         match self {
             Responses::Http2(sender) => sender.ready().await.map_err(|_| client_cancelled()),
             Responses::Gateway(sender, _) => sender.reserve().await.map(drop).map_err(|_| client_cancelled()),
@@ -78,7 +78,7 @@ impl Responses {
     }
 
     /// Completes when the client has cancelled or disconnected.
-    pub async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         match self {
             Responses::Http2(sender) => sender.closed().await,
             Responses::Gateway(sender, _) => sender.closed().await,

@@ -8,10 +8,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use api::Status;
-use api::methods::{Entry, Method};
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::response_op::Response;
+use api::{Method, MethodEntry, Status};
 use bytes::{Buf, Bytes};
 use compat::requests;
 use http2::Encoded;
@@ -29,7 +28,7 @@ use crate::tracing::ActiveTrace;
 /// A unary request in flight. Dropping it before [`RequestTracker::finish`] reports a cancellation.
 pub(super) struct RequestTracker {
     node: Arc<Node>,
-    entry: &'static Entry,
+    entry: &'static MethodEntry,
     started: Instant,
     /// Distinguishes a timeout from a cancellation.
     deadline: Option<Instant>,
@@ -54,7 +53,7 @@ impl Drop for RequestTracker {
 }
 
 impl RequestTracker {
-    pub(super) fn new(node: Arc<Node>, entry: &'static Entry, message: Bytes, caller: &Caller) -> RequestTracker {
+    pub(super) fn new(node: Arc<Node>, entry: &'static MethodEntry, message: Bytes, caller: &Caller) -> RequestTracker {
         RequestTracker {
             audited: AuditedCall::begin(&node, entry, caller, &message),
             remote: caller.remote(),
@@ -202,14 +201,14 @@ impl RequestTracker {
 /// The trace of a streaming call. Dropping it ends the trace as cancelled.
 pub(super) struct TracedStream {
     node: Arc<Node>,
-    entry: &'static Entry,
+    entry: &'static MethodEntry,
     deadline: Option<Instant>,
     /// `None` if the call is not sampled, or has ended.
     traced: Option<ActiveTrace>,
 }
 
 impl TracedStream {
-    pub(super) fn begin(node: &Arc<Node>, entry: &'static Entry, caller: &Caller) -> TracedStream {
+    pub(super) fn begin(node: &Arc<Node>, entry: &'static MethodEntry, caller: &Caller) -> TracedStream {
         TracedStream {
             traced: node.tracer().and_then(|tracer| tracer.begin(caller)),
             node: node.clone(),

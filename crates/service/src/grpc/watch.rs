@@ -11,7 +11,7 @@ use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
 use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
-use mvcc::watch::{Polled, RawWatchResponse, WatchStream, progress_interval};
+use mvcc::{Polled, RawWatchResponse, WatchStream, progress_interval};
 use parking_lot::Mutex;
 use recorder::{Client, Counts, event_key};
 use telemetry::metrics::Metrics;
@@ -35,7 +35,7 @@ const SHARED_EVENT_BYTES: usize = 4096;
 
 /// Serves a watch stream until the client cancels it or an error occurs, or it must move to another member.
 /// `is_direct` is false for one step of a larger call, such as a lock, which never moves.
-pub async fn serve(
+pub(crate) async fn serve(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
@@ -48,7 +48,7 @@ pub async fn serve(
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
     let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
-    let interval = progress_interval(node.limits().watch_progress_interval, world::os::SplitMix::from_os().next_u64());
+    let interval = progress_interval(node.limits().watch_progress_interval, world::SplitMix::from_os().next_u64());
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let _listed = node.list_watch_stream(&stream, &caller);

@@ -10,7 +10,7 @@ use api::pb::etcdserverpb::WatchRequest;
 use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::{Error, Status};
 use bytes::Bytes;
-use mvcc::watch::{RawWatchResponse, WatchStream};
+use mvcc::{RawWatchResponse, WatchStream};
 
 use crate::auth::Caller;
 use crate::node::Node;
@@ -34,7 +34,7 @@ pub(super) struct WatchPermissions<'c> {
 }
 
 impl<'c> WatchPermissions<'c> {
-    pub fn new(node: &Node, caller: &'c Caller) -> WatchPermissions<'c> {
+    pub(crate) fn new(node: &Node, caller: &'c Caller) -> WatchPermissions<'c> {
         WatchPermissions {
             caller,
             user: None,
@@ -44,7 +44,7 @@ impl<'c> WatchPermissions<'c> {
     }
 
     /// Checks that the caller may read the range of a create request. Other requests always pass.
-    pub async fn check(&mut self, node: &Node, request: &WatchRequest) -> Result<(), Status> {
+    pub(crate) async fn check(&mut self, node: &Node, request: &WatchRequest) -> Result<(), Status> {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else {
             return Ok(());
         };
@@ -61,7 +61,7 @@ impl<'c> WatchPermissions<'c> {
 
     /// Cancels the watches that have lost their permission, and removes their events from `ready`. It costs one atomic
     /// load if the auth state is unchanged.
-    pub async fn recheck(&mut self, node: &Node, stream: &WatchStream, ready: &mut Vec<RawWatchResponse>) {
+    pub(crate) async fn recheck(&mut self, node: &Node, stream: &WatchStream, ready: &mut Vec<RawWatchResponse>) {
         let changes = node.auth().changes();
         if changes != self.checked_changes {
             self.checked_changes = changes;

@@ -6,11 +6,10 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use api::methods::{Entry, METHODS, Method};
-use api::{Error, Status};
+use api::{Error, METHODS, Method, MethodEntry, Status};
 use audit::{Audit, Call, Identity, Level, is_denial};
 use bytes::Bytes;
-use member::request::{Body, Request};
+use member::{Body, Request};
 
 use super::Node;
 use crate::auth::Caller;
@@ -34,7 +33,7 @@ enum Stage {
 /// A unary call in flight. Dropping it records a cancellation.
 pub(crate) struct AuditedCall {
     node: Arc<Node>,
-    entry: &'static Entry,
+    entry: &'static MethodEntry,
     caller: Caller,
     message: Bytes,
     stage: Cell<Stage>,
@@ -50,7 +49,12 @@ impl Drop for AuditedCall {
 
 impl AuditedCall {
     /// `None` without an audit log.
-    pub fn begin(node: &Arc<Node>, entry: &'static Entry, caller: &Caller, message: &Bytes) -> Option<AuditedCall> {
+    pub(crate) fn begin(
+        node: &Arc<Node>,
+        entry: &'static MethodEntry,
+        caller: &Caller,
+        message: &Bytes,
+    ) -> Option<AuditedCall> {
         node.audit().map(|_| AuditedCall {
             node: node.clone(),
             entry,
@@ -61,17 +65,17 @@ impl AuditedCall {
     }
 
     /// Makes `call` the current call while `handler` runs.
-    pub fn scope<F: Future>(call: Option<AuditedCall>, handler: F) -> impl Future<Output = F::Output> {
+    pub(crate) fn scope<F: Future>(call: Option<AuditedCall>, handler: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(call, handler)
     }
 
-    pub fn with_current(visit: impl FnOnce(&AuditedCall)) {
+    pub(crate) fn with_current(visit: impl FnOnce(&AuditedCall)) {
         // The member's own proposals have no call.
         let _ = CURRENT.try_with(|call| call.as_ref().map(visit));
     }
 
     /// `succeeded` is the branch that a read-only transaction took.
-    pub fn end(&self, error: Option<&Status>, succeeded: Option<bool>) {
+    pub(crate) fn end(&self, error: Option<&Status>, succeeded: Option<bool>) {
         let (node, method) = (&self.node, self.entry.method);
         match (self.stage.replace(Stage::Ended), error, node.audit()) {
             (Stage::Submitted(id), Some(error), Some(audit)) => {
@@ -147,7 +151,7 @@ impl Node {
     /// Records a call that has proposed nothing, if the policy selects it.
     pub(crate) fn record_call(
         &self,
-        entry: &'static Entry,
+        entry: &'static MethodEntry,
         caller: &Caller,
         message: &Bytes,
         error: Option<&Status>,

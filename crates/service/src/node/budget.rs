@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use member::maintenance::budget::Urgency;
+use member::Urgency;
 
 use super::Node;
 

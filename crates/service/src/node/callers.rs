@@ -4,9 +4,7 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::InternalAuthenticateRequest;
 use api::{Error, Status};
-use member::apply::Response;
-use member::auth::{Auth, AuthInfo, AuthResponse, ROOT, password};
-use member::propose::Body;
+use member::{Auth, AuthInfo, AuthResponse, Body, ROOT, Response};
 use telemetry::log;
 
 use super::{Node, encode};
@@ -24,7 +22,7 @@ impl Node {
     ///
     /// # Errors
     /// `InvalidAuthToken`; `AuthOldRevision` for a JWT from before its user's password change or deletion.
-    pub async fn identify(&self, caller: &Caller) -> Result<AuthInfo, Status> {
+    pub(crate) async fn identify(&self, caller: &Caller) -> Result<AuthInfo, Status> {
         if !self.auth().is_enabled() {
             return Ok(AuthInfo::default());
         }
@@ -118,7 +116,7 @@ impl Node {
     ///
     /// # Errors
     /// `UserEmpty`, `InvalidAuthToken`.
-    pub async fn require_user(&self, caller: &Caller) -> Result<AuthInfo, Status> {
+    pub(crate) async fn require_user(&self, caller: &Caller) -> Result<AuthInfo, Status> {
         let auth_info = self.identify(caller).await?;
         if auth_info.revision == 0 && self.auth().is_enabled() {
             return Err(Error::UserEmpty.into());
@@ -130,7 +128,7 @@ impl Node {
     ///
     /// # Errors
     /// As `require_user`, `PermissionDenied`, `UserNotFound`.
-    pub async fn require_root(&self, caller: &Caller) -> Result<(), Status> {
+    pub(crate) async fn require_root(&self, caller: &Caller) -> Result<(), Status> {
         let auth_info = self.identify(caller).await?;
         Ok(self.auth().check_root(&auth_info)?)
     }
@@ -140,7 +138,7 @@ impl Node {
     ///
     /// It is the caller's own token if it has one. A certificate cannot be forwarded, so this member then issues a
     /// token for the user `root`. That yields `None` if `root` has no password.
-    pub async fn token_to_forward(&self, caller: &Caller) -> Option<Vec<u8>> {
+    pub(crate) async fn token_to_forward(&self, caller: &Caller) -> Option<Vec<u8>> {
         if let Some(token) = caller.token() {
             return Some(token.to_vec());
         }
@@ -168,7 +166,7 @@ impl Node {
     /// # Errors
     /// Those of `check` and `read`. `AuthOldRevision` if the token has an auth revision that this member has not
     /// applied yet, or if the revision changed during every attempt.
-    pub async fn read_authorized<A, F: Future<Output = Result<A, Status>>>(
+    pub(crate) async fn read_authorized<A, F: Future<Output = Result<A, Status>>>(
         &self,
         caller: &Caller,
         check: impl Fn(&Auth, &AuthInfo) -> Result<(), Error>,
@@ -192,17 +190,17 @@ impl Node {
     ///
     /// # Errors
     /// The password is longer than bcrypt's 72 bytes, or the pool rejects the task.
-    pub async fn hash_password(&self, caller: &Caller, plaintext: String) -> Result<String, Status> {
+    pub(crate) async fn hash_password(&self, caller: &Caller, plaintext: String) -> Result<String, Status> {
         let cost = self.auth_config.bcrypt_cost;
         let mut salt = [0; 16];
         fill_random(&mut salt);
-        let hash = move || password::hash(&plaintext, cost, salt);
+        let hash = move || member::hash_password(&plaintext, cost, salt);
         let hashed = self.pools.passwords.run(caller.client(), hash).await??;
-        Ok(password::to_request(&hashed))
+        Ok(member::encode_password_hash(&hashed))
     }
 
     /// The random prefix for an `Authenticate` entry; empty unless simple tokens are in use.
-    pub fn simple_token_prefix(&self) -> String {
+    pub(crate) fn simple_token_prefix(&self) -> String {
         match &*self.auth_config.tokens {
             TokenProvider::Simple => random_token_prefix(),
             TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
@@ -213,7 +211,7 @@ impl Node {
     ///
     /// # Errors
     /// Tokens are disabled, or this member cannot sign a JWT.
-    pub fn token_for(&self, auth_info: &AuthInfo, simple_token: String) -> Result<String, Status> {
+    pub(crate) fn token_for(&self, auth_info: &AuthInfo, simple_token: String) -> Result<String, Status> {
         match &*self.auth_config.tokens {
             TokenProvider::Simple => Ok(simple_token),
             TokenProvider::Jwt(jwt) => jwt.sign(auth_info, unix_seconds()),

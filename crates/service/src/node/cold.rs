@@ -20,7 +20,7 @@ pub(super) struct ColdPools {
 }
 
 impl ColdPools {
-    pub fn start() -> ColdPools {
+    pub(crate) fn start() -> ColdPools {
         ColdPools {
             short: Pool::start("disk", SHORT_READ_THREADS, false),
             long: Pool::start("disk-long", LONG_READ_THREADS, true),

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use api::{Code, Error, Status};
 use crossbeam_channel::Sender;
-use member::maintenance::pacing;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -14,7 +13,7 @@ use super::Node;
 use crate::queues::CommitCommand;
 
 /// The maximum number of requests in the commit thread's queue. [`Committer::send`] bypasses this limit.
-pub const MAX_WAITING_REQUESTS: usize = 64;
+pub(crate) const MAX_WAITING_REQUESTS: usize = 64;
 
 /// The maximum of applied bytes that may be uncommitted before the applier waits.
 const MAX_PENDING_BYTES: u64 = 64 << 20;
@@ -78,12 +77,12 @@ impl Node {
     }
 
     pub(crate) fn must_commit_before_applying(&self) -> bool {
-        let is_full = pacing::is_commit_full(self.backend().pending_bytes(), *self.compactions.borrow());
+        let is_full = member::is_commit_full(self.backend().pending_bytes(), *self.compactions.borrow());
         self.is_database_behind() || (is_full && self.is_near_quota())
     }
 
     pub(crate) fn is_near_quota(&self) -> bool {
-        pacing::is_near(self.state.quota, self.backend().size())
+        member::is_near_quota(self.state.quota, self.backend().size())
     }
 
     pub(crate) fn begin_compaction(&self) {
@@ -108,12 +107,12 @@ impl Node {
     }
 
     /// Waits until everything that was applied so far is committed to the database file.
-    pub async fn commit(&self) -> Result<(), Status> {
+    pub(crate) async fn commit(&self) -> Result<(), Status> {
         self.call_committer(CommitCommand::Commit).await
     }
 
     /// Waits, without a timeout, until the compaction to `revision` has finished and its deletes are committed.
-    pub async fn compacted(&self, revision: i64) -> Result<(), Status> {
+    pub(crate) async fn compacted(&self, revision: i64) -> Result<(), Status> {
         let is_done = || self.store().finished_compaction() >= Some(revision);
         let has_failed = || self.committer.failed_compaction.load(Ordering::Acquire) >= revision;
         // Cannot fail: `self` owns the sender.
@@ -135,7 +134,7 @@ impl Node {
 
     /// Reclaims the free space of the database file, online and in small steps. It first waits for running compactions,
     /// because operators usually defragment right after they compact.
-    pub async fn defragment(&self) -> Result<(), Status> {
+    pub(crate) async fn defragment(&self) -> Result<(), Status> {
         // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(|unfinished| *unfinished == 0).await;
         self.call_committer(CommitCommand::Defragment).await

@@ -1,9 +1,9 @@
-//! This member's `lifecycle::machine::State`, which every request reads without a lock.
+//! This member's `lifecycle::State`, which every request reads without a lock.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-use lifecycle::machine::{Health, Phase, State};
+use lifecycle::{Health, Phase, State};
 use parking_lot::Mutex;
 
 use super::Node;
@@ -42,7 +42,7 @@ impl Node {
         }
     }
 
-    /// See [`lifecycle::machine::Lifecycle::reason`].
+    /// See [`lifecycle::Lifecycle::reason`].
     pub(crate) fn reason(&self) -> String {
         self.condition.reason.lock().clone()
     }
@@ -75,7 +75,7 @@ impl Node {
     pub(super) fn refresh_health(&self) {
         let _ordered = self.condition.reason.lock();
         let health = Health::of(
-            self.progress().verdict(),
+            self.progress().condition.verdict(),
             self.watch_quarantine().borrow().as_ref(),
             self.is_silent(),
         );

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Status;
-use backend::checksums::VerifiedImage;
-use backend::{BackendError, Digest, ReadView};
-use member::maintenance::budget::{MIN_CHARGE, Urgency};
+use backend::{BackendError, Digest, ReadView, VerifiedImage};
+use member::{MIN_CHARGE, Urgency};
 use parking_lot::Mutex;
 
 use super::Node;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::quorate::{Certificate, Flag, MemberInfo, ReportResponse, SlowWatch};
 use compat::url::Url;
 use config::Config;
-use mvcc::watch::WatchStream;
+use mvcc::WatchStream;
 use parking_lot::Mutex;
 use recorder::{Client, Counts, EventKind, Failed, Gauges, SampleCounter, Stage, key_name};
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ pub(crate) struct Diagnostics {
 }
 
 impl Diagnostics {
-    pub fn new(config: &Config) -> Diagnostics {
+    pub(crate) fn new(config: &Config) -> Diagnostics {
         let urls = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
         let flags = [
             ("heartbeat-interval", config.heartbeat().as_millis().to_string()),
@@ -105,7 +105,7 @@ impl Node {
     /// Members that share a process share their rejections, and the last one to start records them.
     pub(crate) fn record_rejected_handshakes(self: &Arc<Node>) {
         let node = Arc::downgrade(self);
-        net::accept::observe_rejections(move |listener, error, address| {
+        net::observe_rejections(move |listener, error, address| {
             let Some(node) = node.upgrade() else { return };
             let failed = Failed {
                 method: if listener == "peer" {
@@ -184,7 +184,7 @@ impl Node {
     /// Needs no quorum, and does not wait for the disk.
     pub(crate) fn report(&self) -> ReportResponse {
         let (now, leader) = (self.now(), api::MemberId(self.progress().leader()));
-        let member = |member: member::cluster::Member| MemberInfo {
+        let member = |member: member::Member| MemberInfo {
             id: member.id().to_string(),
             name: member.name,
             peer_urls: member.peer_urls,

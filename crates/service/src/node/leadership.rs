@@ -6,10 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::{Code, Error, MemberId, Status};
-use member::cluster::Member;
-use member::fitness::successor_wait;
-use member::lease_call::RETRY_INTERVAL;
-use member::replicate::Input;
+use member::{Input, LEASE_RETRY_INTERVAL, Member, successor_wait};
 use telemetry::log::{self, field};
 use tokio::sync::{Notify, oneshot};
 
@@ -25,7 +22,7 @@ const MIN_SILENT_ELECTIONS: u32 = 4;
 
 /// Notifications about leadership. The leader's ID is in `Progress`.
 #[derive(Default)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     /// Notified at each check from the [`MAX_NO_LEADER_CHECKS`]th without a leader. It is not kept, so that a stream
     /// that opens under the next leader is not cancelled.
     lost: Notify,
@@ -36,34 +33,34 @@ pub struct Leadership {
 
 impl Leadership {
     /// Reports that the leader has changed or was lost.
-    pub fn notify_changed(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.changed.notify_waiters();
     }
 
     /// Reports that this member is the leader, and knows the commit index.
-    pub fn notify_elected(&self) {
+    pub(crate) fn notify_elected(&self) {
         self.elected.notify_one();
     }
 
     /// Completes when this member has become the leader. Each notification wakes one waiter, and is kept if there is
     /// none.
-    pub async fn wait_elected(&self) {
+    pub(crate) async fn wait_elected(&self) {
         self.elected.notified().await;
     }
 
     /// Completes when there has been no leader for several election timeouts.
-    pub async fn wait_lost(&self) {
+    pub(crate) async fn wait_lost(&self) {
         self.lost.notified().await;
     }
 }
 
 /// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
-pub async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
+pub(crate) async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
     let mut leaderless_checks = 0;
     loop {
         tokio::time::sleep(election_timeout).await;
         leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
-        let silence = node.progress().current_at().map(|at| node.now().saturating_sub(at));
+        let silence = node.progress().condition.current_at().map(|at| node.now().saturating_sub(at));
         // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
         if is_leader_lost(leaderless_checks, silence, election_timeout) && !node.progress().expects_leader() {
             node.leadership.lost.notify_waiters();
@@ -82,7 +79,7 @@ impl Node {
     ///
     /// # Errors
     /// This member is not the leader, `target` is not a voter, or the transfer times out.
-    pub async fn move_leader(&self, target: MemberId) -> Result<(), Status> {
+    pub(crate) async fn move_leader(&self, target: MemberId) -> Result<(), Status> {
         if self.progress().leader() != self.member_id().0 {
             return Err(Error::NotLeader.into());
         }
@@ -129,7 +126,7 @@ impl Node {
 
     /// Moves leadership away from a member that is about to be removed. Otherwise its uncommitted proposals would be
     /// lost, and writes would stop until the next election.
-    pub async fn take_leadership_from(&self, leaving: MemberId) {
+    pub(crate) async fn take_leadership_from(&self, leaving: MemberId) {
         if leaving == self.member_id() {
             self.transfer_leadership().await;
         } else if self.progress().leader() == leaving.0 {
@@ -140,7 +137,7 @@ impl Node {
 
     /// If this member is the leader, transfers leadership to the best other voter, if there is one. It precedes a
     /// shutdown or this member's removal.
-    pub async fn transfer_leadership(&self) {
+    pub(crate) async fn transfer_leadership(&self) {
         if !self.can_hand_over() {
             return;
         }
@@ -205,7 +202,7 @@ impl Node {
     ///
     /// # Errors
     /// `etcdserver: no leader` if there is none by `deadline`.
-    pub async fn wait_leader(&self, deadline: Instant) -> Result<Member, Status> {
+    pub(crate) async fn wait_leader(&self, deadline: Instant) -> Result<Member, Status> {
         loop {
             let leader = MemberId(self.progress().leader());
             if let Some(leader) = self.cluster().member(leader).filter(|leader| !leader.peer_urls.is_empty()) {
@@ -214,13 +211,13 @@ impl Node {
             if time_left(deadline).is_none() {
                 return Err(Error::NoLeader.into());
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
         }
     }
 }
 
 /// The time until `deadline`; `None` once it has passed.
-pub fn time_left(deadline: Instant) -> Option<Duration> {
+pub(crate) fn time_left(deadline: Instant) -> Option<Duration> {
     deadline
         .checked_duration_since(Instant::now())
         .filter(|remaining| !remaining.is_zero())

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use api::{Error, Status};
 use futures_util::future::join_all;
-use member::cluster::{Member, MemberChange};
 use member::limits::MAX_LEARNERS;
+use member::{Member, MemberChange};
 
 use super::Node;
 

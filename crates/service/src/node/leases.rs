@@ -5,11 +5,9 @@ use std::time::Duration;
 use api::pb::etcdserverpb as pb;
 use api::{Error, LeaseId, Status};
 use host::failpoint;
-use member::cluster::Member;
-use member::lease_call::{self, Event, LeaseCall, Outcome, Query, Step};
-use member::lessor::{LeaseError, LeaseInfo};
-use member::propose::Body;
-use member::replicate::Witness;
+use member::{
+    Body, LeaseCall, LeaseError, LeaseEvent, LeaseInfo, LeaseOutcome, LeaseQuery, LeaseStep, Member, Witness,
+};
 use prost::Message;
 
 use super::Node;
@@ -20,7 +18,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Waits up to a second for a read index, which a deposed leader does not get.
-    pub async fn catch_up(&self) -> bool {
+    pub(crate) async fn catch_up(&self) -> bool {
         let applied = tokio::time::timeout(APPLY_TIMEOUT, self.read_index()).await;
         matches!(applied, Ok(Ok(())))
     }
@@ -44,12 +42,12 @@ impl Node {
     ///
     /// # Errors
     /// `NotFound` or `NotPrimary`.
-    pub async fn renew_here(&self, id: LeaseId) -> Result<i64, LeaseError> {
+    pub(crate) async fn renew_here(&self, id: LeaseId) -> Result<i64, LeaseError> {
         let deadline = self.now() + self.limits.request_timeout;
-        let call = LeaseCall::forwarded(id, Query::Renew, deadline, self.member_id());
+        let call = LeaseCall::forwarded(id, LeaseQuery::Renew, deadline, self.member_id());
         failpoint("beforeCheckpointInLeaseRenew").await;
         match self.drive(call).await {
-            Ok(Outcome::Renewed(ttl)) => Ok(ttl),
+            Ok(LeaseOutcome::Renewed(ttl)) => Ok(ttl),
             Ok(_) => Err(LeaseError::NotFound),
             Err(_) => Err(LeaseError::NotPrimary),
         }
@@ -57,8 +55,8 @@ impl Node {
 
     /// Renews a lease of a forwarded batch. Returns its TTL, 0 if it does not exist, and `None` if the renewal would
     /// have to wait.
-    pub fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
-        let outcome = lease_call::renew_in_batch(&self.state, id, self.now())?;
+    pub(crate) fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
+        let outcome = member::renew_in_batch(&self.state, id, self.now())?;
         self.count_renewal(&outcome);
         Some(renewed_ttl(&outcome))
     }
@@ -67,8 +65,8 @@ impl Node {
     ///
     /// # Errors
     /// `Unavailable`, which clients retry, when no leader responds in time.
-    pub async fn renew(&self, id: LeaseId) -> Result<i64, Status> {
-        let call = LeaseCall::new(id, Query::Renew, self.now() + self.limits.request_timeout);
+    pub(crate) async fn renew(&self, id: LeaseId) -> Result<i64, Status> {
+        let call = LeaseCall::new(id, LeaseQuery::Renew, self.now() + self.limits.request_timeout);
         Ok(renewed_ttl(&self.drive(call).await?))
     }
 
@@ -77,52 +75,56 @@ impl Node {
     ///
     /// # Errors
     /// `NotFound` or `NotPrimary`.
-    pub fn time_to_live_here(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
-        lease_call::time_to_live(&self.state, id, keys, self.now()).map(to_response)
+    pub(crate) fn time_to_live_here(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
+        member::time_to_live(&self.state, id, keys, self.now()).map(to_response)
     }
 
     /// Gets a lease's remaining TTL from the leader; `None` if the lease does not exist.
     ///
     /// # Errors
     /// As [`Node::renew`].
-    pub async fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
-        let call = LeaseCall::new(id, Query::TimeToLive { keys }, self.now() + self.limits.request_timeout);
+    pub(crate) async fn time_to_live(
+        &self,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
+        let call = LeaseCall::new(id, LeaseQuery::TimeToLive { keys }, self.now() + self.limits.request_timeout);
         match self.drive(call).await? {
-            Outcome::Alive(lease) => Ok(Some(to_response(lease))),
+            LeaseOutcome::Alive(lease) => Ok(Some(to_response(lease))),
             _ => Ok(None),
         }
     }
 
-    async fn drive(&self, mut call: LeaseCall) -> Result<Outcome, Error> {
-        let mut event = Event::Continue;
+    async fn drive(&self, mut call: LeaseCall) -> Result<LeaseOutcome, Error> {
+        let mut event = LeaseEvent::Continue;
         loop {
-            let is_local = !matches!(event, Event::Answered(_));
+            let is_local = !matches!(event, LeaseEvent::Answered(_));
             let step = call.step(self.now(), &self.state, event);
-            if let Step::Done(result) = step {
+            if let LeaseStep::Done(result) = step {
                 result.iter().filter(|_| is_local).for_each(|outcome| self.count_renewal(outcome));
                 return result;
             }
             let running = Box::pin(self.run_step(&call, step));
             event = match call.leader() {
-                Some(leader) => self.while_led_by(leader, running).await.unwrap_or(Event::Failed),
+                Some(leader) => self.while_led_by(leader, running).await.unwrap_or(LeaseEvent::Failed),
                 None => running.await,
             };
         }
     }
 
-    async fn run_step(&self, call: &LeaseCall, step: Step) -> Event {
+    async fn run_step(&self, call: &LeaseCall, step: LeaseStep) -> LeaseEvent {
         let succeeded = match step {
-            Step::Confirm => {
+            LeaseStep::Confirm => {
                 let confirmed = self.confirm_leases(vec![call.id()]).await;
                 failpoint("beforeCheckpointInLeaseRenew").await;
                 confirmed.is_ok()
             }
-            Step::ReadIndex => {
+            LeaseStep::ReadIndex => {
                 let confirmed = self.read_index().await;
                 failpoint("beforeLookupWhenLeaseTimeToLive").await;
                 confirmed.is_ok()
             }
-            Step::ResetCheckpoint(checkpoint) => {
+            LeaseStep::ResetCheckpoint(checkpoint) => {
                 let request = pb::LeaseCheckpointRequest {
                     checkpoints: vec![checkpoint],
                 };
@@ -130,21 +132,21 @@ impl Node {
                     .await
                     .is_ok()
             }
-            Step::Forward(leader) => return self.forward(call, &leader).await,
-            Step::Sleep(time) => {
+            LeaseStep::Forward(leader) => return self.forward(call, &leader).await,
+            LeaseStep::Sleep(time) => {
                 tokio::time::sleep(time).await;
                 true
             }
-            Step::Done(_) => true,
+            LeaseStep::Done(_) => true,
         };
-        if succeeded { Event::Continue } else { Event::Failed }
+        if succeeded { LeaseEvent::Continue } else { LeaseEvent::Failed }
     }
 
-    async fn forward(&self, call: &LeaseCall, leader: &Member) -> Event {
-        fn final_outcome<T>(response: Forwarded<T>, outcome: fn(T) -> Outcome) -> Option<Outcome> {
+    async fn forward(&self, call: &LeaseCall, leader: &Member) -> LeaseEvent {
+        fn final_outcome<T>(response: Forwarded<T>, outcome: fn(T) -> LeaseOutcome) -> Option<LeaseOutcome> {
             match response {
                 Forwarded::Done(done) => Some(outcome(done)),
-                Forwarded::NotFound => Some(Outcome::NotFound),
+                Forwarded::NotFound => Some(LeaseOutcome::NotFound),
                 Forwarded::Failed(_) => None,
             }
         }
@@ -155,29 +157,31 @@ impl Node {
         });
         for url in &leader.peer_urls {
             let outcome = match call.query() {
-                Query::Renew => final_outcome(self.peers.renew_as(witness, url, id, remaining).await, Outcome::Renewed),
-                Query::TimeToLive { keys } => {
+                LeaseQuery::Renew => {
+                    final_outcome(self.peers.renew(witness, url, id, remaining).await, LeaseOutcome::Renewed)
+                }
+                LeaseQuery::TimeToLive { keys } => {
                     final_outcome(self.peers.time_to_live(url, id, keys, remaining).await, to_outcome)
                 }
             };
             if let Some(outcome) = outcome {
-                return Event::Answered(outcome);
+                return LeaseEvent::Answered(outcome);
             }
         }
-        Event::Failed
+        LeaseEvent::Failed
     }
 
-    fn count_renewal(&self, outcome: &Outcome) {
-        if matches!(outcome, Outcome::Renewed(_)) {
+    fn count_renewal(&self, outcome: &LeaseOutcome) {
+        if matches!(outcome, LeaseOutcome::Renewed(_)) {
             self.metrics.debugging_lease_renewed_total.inc();
         }
     }
 }
 
-fn renewed_ttl(outcome: &Outcome) -> i64 {
+fn renewed_ttl(outcome: &LeaseOutcome) -> i64 {
     match outcome {
-        Outcome::Renewed(ttl) => *ttl,
-        Outcome::Alive(_) | Outcome::NotFound => 0,
+        LeaseOutcome::Renewed(ttl) => *ttl,
+        LeaseOutcome::Alive(_) | LeaseOutcome::NotFound => 0,
     }
 }
 
@@ -191,8 +195,8 @@ fn to_response(lease: LeaseInfo) -> pb::LeaseTimeToLiveResponse {
     }
 }
 
-fn to_outcome(response: pb::LeaseTimeToLiveResponse) -> Outcome {
-    Outcome::Alive(LeaseInfo {
+fn to_outcome(response: pb::LeaseTimeToLiveResponse) -> LeaseOutcome {
+    LeaseOutcome::Alive(LeaseInfo {
         id: LeaseId(response.id),
         granted_ttl: response.granted_ttl,
         remaining: response.ttl,

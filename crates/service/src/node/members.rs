@@ -3,11 +3,9 @@
 use std::time::{Duration, Instant};
 
 use api::{Code, Error, MemberId, Status};
-use member::apply::Response;
-use member::cluster::guards::{Guards, Rejection, STABLE_AFTER};
-use member::cluster::{Member, MemberChange};
-use member::lease_call::RETRY_INTERVAL;
-use member::replicate::{EntryKind, ReplicationStatus};
+use member::{
+    EntryKind, Guards, LEASE_RETRY_INTERVAL, Member, MemberChange, Rejection, ReplicationStatus, Response, STABLE_AFTER,
+};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::oneshot;
 
@@ -27,11 +25,6 @@ const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LEARNER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Whether member `id` has been connected since before `since`. Always true for this member.
-    pub fn is_connected_since(&self, id: MemberId, since: Instant) -> bool {
-        id == self.member_id() || self.active_since(id).is_some_and(|active| active < since)
-    }
-
     pub(super) fn with_guards<T>(&self, check: impl FnOnce(&Guards<'_>) -> T) -> T {
         check(&Guards {
             local: self.member_id(),
@@ -65,7 +58,7 @@ impl Node {
     ///
     /// # Errors
     /// A peer URL is in use, a quorum guard or the learner limit rejects the change, it is invalid, or it times out.
-    pub async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
         self.check_peer_urls_unused(&member).await?;
         self.check_can_send_snapshot().await.map_err(|status| {
             self.log_rejection("rejecting member add request; cannot send a snapshot", &member, status)
@@ -154,7 +147,7 @@ impl Node {
     ///
     /// # Errors
     /// As for `add_member`.
-    pub async fn remove_member(&self, id: MemberId) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn remove_member(&self, id: MemberId) -> Result<Vec<Member>, Status> {
         let checked = self.with_guards(|guards| guards.check_remove(id));
         checked
             .map_err(|rejection| self.reject("remove", &self.cluster().member(id).unwrap_or_default(), rejection))?;
@@ -166,7 +159,7 @@ impl Node {
     ///
     /// # Errors
     /// A peer URL is in use, the change is invalid, or it times out.
-    pub async fn update_member(&self, mut member: Member) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn update_member(&self, mut member: Member) -> Result<Vec<Member>, Status> {
         self.check_peer_urls_unused(&member).await?;
         // etcd before 3.5.37 and 3.6.18 takes this flag from the entry, and would count a learner as a voter.
         self.read_index().await?;
@@ -195,7 +188,7 @@ impl Node {
 
     async fn propose_change(&self, change: MemberChange, max_learners: Option<usize>) -> Result<Vec<Member>, Status> {
         let id = self.ids().next();
-        let data = change.to_entry_with_limit(id, max_learners);
+        let data = change.to_entry(id, max_learners);
         match self.propose_without_admission(id, EntryKind::ConfChange, data).await? {
             Response::Members(members) => {
                 log::info(
@@ -220,7 +213,7 @@ impl Node {
     ///
     /// # Errors
     /// As for `add_member`, and when the learner is not ready in time.
-    pub async fn promote_member(
+    pub(crate) async fn promote_member(
         &self,
         id: MemberId,
         caller: &Caller,
@@ -270,7 +263,7 @@ impl Node {
                     ),
                 }
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
         }
         Err(Error::Timeout.into())
     }
@@ -292,7 +285,7 @@ impl Node {
     ///
     /// # Errors
     /// The member has stopped.
-    pub async fn replication_status(&self) -> Result<ReplicationStatus, Status> {
+    pub(crate) async fn replication_status(&self) -> Result<ReplicationStatus, Status> {
         let (sender, receiver) = oneshot::channel();
         self.raft.execute(RaftCommand::Status(sender));
         receiver.await.map_err(|_| Error::Stopped.into())
@@ -310,6 +303,6 @@ fn certificate_not_forwardable(leader: &Member) -> Status {
 }
 
 /// Converts members for a response to a client.
-pub fn to_pb(members: Vec<Member>) -> Vec<api::pb::etcdserverpb::Member> {
+pub(crate) fn to_pb(members: Vec<Member>) -> Vec<api::pb::etcdserverpb::Member> {
     members.iter().map(Member::to_pb).collect()
 }

@@ -29,21 +29,15 @@ use api::pb::etcdserverpb::ResponseHeader;
 use api::pb::quorate::BackupStatusResponse;
 use api::{ClusterId, MemberId, Status};
 use bytes::Bytes;
-use config::Config;
-use config::feature_gates::Feature;
-use member::admission::gate::WriteGate;
-use member::driver::ApplyCommand;
-use member::handles::Handles;
+use config::{Config, Feature};
 use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
-use member::maintenance::budget::Budget;
-use member::propose::{RequestIds, Waiters};
+use member::{ApplyCommand, Budget, Handles, RequestIds, Waiters, WriteGate};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use recorder::Recorder;
 use telemetry::metrics::{Counter, Metrics};
 use tokio::sync::{Notify, watch};
-use world::Clock;
-use world::os::OsClock;
+use world::{Clock, OsClock};
 
 use crate::auth::AuthConfig;
 use crate::peer_client::Peers;
@@ -66,7 +60,7 @@ pub(crate) use redirects::{Redirectable, unfit_error};
 
 /// Request limits and timeouts, from the flags.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Largest proposal after encoding, in bytes.
     pub max_request_bytes: usize,
     pub max_txn_ops: usize,
@@ -120,7 +114,7 @@ pub(crate) trait BackupControl: Send + Sync {
 }
 
 /// The running member.
-pub struct Node {
+pub(crate) struct Node {
     state: Handles,
     limits: Limits,
     clock: OsClock,
@@ -141,7 +135,7 @@ pub struct Node {
     leadership: Leadership,
     learner_limit: LearnerLimit,
     proposals: Proposals,
-    quarantine: watch::Sender<Option<lifecycle::repair::Quarantine>>,
+    quarantine: watch::Sender<Option<lifecycle::Quarantine>>,
     reads: Reads,
     redirects: Redirects,
     scrub_requests: (crossbeam_channel::Sender<()>, crossbeam_channel::Receiver<()>),
@@ -172,19 +166,19 @@ macro_rules! getters {
 }
 
 getters! {
-    pub store: mvcc::Store = state.store;
-    pub backend: backend::Backend = state.backend;
-    pub lessor: member::lessor::Lessor = state.lessor;
-    pub cluster: member::cluster::Cluster = state.cluster;
-    pub alarms: member::alarms::Alarms = state.alarms;
-    pub auth: member::auth::Auth = state.auth;
-    pub quota: member::quota::Quota = state.quota;
-    pub prefix_quotas: member::prefix_quota::PrefixQuotas = state.prefix_quotas;
-    pub ids: RequestIds = state.ids;
-    pub progress: Arc<member::stats::Progress> = state.progress;
-    pub limits: Limits = limits;
-    pub metrics: Arc<Metrics> = metrics;
-    pub peers: Peers = peers;
+    pub(crate) store: mvcc::Store = state.store;
+    pub(crate) backend: backend::Backend = state.backend;
+    pub(crate) lessor: member::Lessor = state.lessor;
+    pub(crate) cluster: member::Cluster = state.cluster;
+    pub(crate) alarms: member::Alarms = state.alarms;
+    pub(crate) auth: member::Auth = state.auth;
+    pub(crate) quota: member::Quota = state.quota;
+    pub(crate) prefix_quotas: member::PrefixQuotas = state.prefix_quotas;
+    pub(crate) ids: RequestIds = state.ids;
+    pub(crate) progress: Arc<member::Progress> = state.progress;
+    pub(crate) limits: Limits = limits;
+    pub(crate) metrics: Arc<Metrics> = metrics;
+    pub(crate) peers: Peers = peers;
     pub(crate) state: Handles = state;
     pub(crate) recorder: Recorder = recorder;
     pub(crate) diagnostics: Diagnostics = diagnostics;
@@ -247,11 +241,11 @@ impl Node {
         }
     }
 
-    pub fn member_id(&self) -> MemberId {
+    pub(crate) fn member_id(&self) -> MemberId {
         self.state.member_id
     }
 
-    pub fn cluster_id(&self) -> ClusterId {
+    pub(crate) fn cluster_id(&self) -> ClusterId {
         self.state.cluster_id
     }
 
@@ -307,7 +301,7 @@ impl Node {
     }
 
     /// A response header. Revision 0 stands for the store's current revision.
-    pub fn header(&self, revision: i64) -> ResponseHeader {
+    pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         let revision = if revision == 0 { self.store().revision() } else { revision };
         ResponseHeader {
             revision,
@@ -316,7 +310,7 @@ impl Node {
     }
 
     /// A response header with revision 0, as in the Cluster service's responses.
-    pub fn header_without_revision(&self) -> ResponseHeader {
+    pub(crate) fn header_without_revision(&self) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id().0,
             member_id: self.member_id().0,
@@ -326,28 +320,28 @@ impl Node {
     }
 
     /// Adds the cluster ID, member ID and term to a header from the applier, which sets only the revision.
-    pub fn fill_header(&self, header: &mut Option<ResponseHeader>) {
+    pub(crate) fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
     /// Completes when this member begins to drain its clients, for a shutdown or after its removal.
-    pub async fn wait_leaving(&self) {
+    pub(crate) async fn wait_leaving(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
     }
 
-    pub fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.clock.now()
     }
 
     /// Whether this member believes that it is the leader. A deposed leader may not know yet.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.state.leads()
     }
 
     /// The time since which member `id` has been connected; `None` if it is not.
-    pub fn active_since(&self, id: MemberId) -> Option<Instant> {
+    pub(crate) fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.transport()?.active_since(id)
     }
 
@@ -374,7 +368,7 @@ impl<W> Drop for WaiterGuard<'_, W> {
 }
 
 /// Maps an MVCC error to its etcd client error. A storage failure has none, and becomes `Unknown`.
-pub fn store_error(error: mvcc::MvccError) -> Status {
+pub(crate) fn store_error(error: mvcc::MvccError) -> Status {
     match error.api() {
         Some(error) => error.into(),
         None => Status::new(api::Code::Unknown, error.to_string()),
@@ -382,12 +376,12 @@ pub fn store_error(error: mvcc::MvccError) -> Status {
 }
 
 /// Encodes a protobuf message, usually for a proposal.
-pub fn encode(message: &impl Message) -> Bytes {
+pub(crate) fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }
 
 /// The database's schema version; empty if it records none.
-pub fn storage_version(node: &Node) -> String {
+pub(crate) fn storage_version(node: &Node) -> String {
     let recorded = node
         .cluster()
         .storage_version()

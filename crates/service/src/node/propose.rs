@@ -8,12 +8,9 @@ use std::time::Instant;
 use api::pb::etcdserverpb::RequestHeader;
 use api::{Error, Status};
 use bytes::Bytes;
-use member::admission::Content;
-use member::admission::gate::{Space, check_space};
-use member::apply::Response;
-use member::driver::ApplyCommand;
-use member::propose::{Body, Waiters};
-use member::replicate::{EntryKind, Input, Proposal, ProposalId};
+use member::{
+    ApplyCommand, Body, Content, EntryKind, Input, Proposal, ProposalId, Response, Space, Waiters, check_space,
+};
 use telemetry::metrics::Metrics;
 
 use super::{AuditedCall, Node, WaiterGuard};
@@ -57,13 +54,13 @@ impl Drop for CancelOnDrop<'_> {
 
 impl Node {
     /// Proposes a request on this member's own behalf, and waits until this member has applied it.
-    pub async fn propose(&self, body: Body, raw: &[u8]) -> Result<Response, Status> {
+    pub(crate) async fn propose(&self, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_for(&Caller::Itself, body, raw).await
     }
 
     /// Proposes a client's request with the caller's identity, and waits until this member has applied it. `raw` is the
     /// encoded request. After a timeout, the request may still commit.
-    pub async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
+    pub(crate) async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_shared(caller, body, Bytes::copy_from_slice(raw)).await
     }
 
@@ -157,7 +154,7 @@ impl Node {
     ///
     /// # Errors
     /// `etcdserver: mvcc: database space exceeded`.
-    pub async fn check_quota(&self, cost: u64) -> Result<(), Status> {
+    pub(crate) async fn check_quota(&self, cost: u64) -> Result<(), Status> {
         let space = check_space(&self.state, cost);
         if space == Space::Fits {
             return Ok(());

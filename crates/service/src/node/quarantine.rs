@@ -6,10 +6,8 @@ use api::pb::etcdserverpb::compare::CompareTarget;
 use api::pb::etcdserverpb::request_op::Request as Operation;
 use api::pb::etcdserverpb::{Compare, PutRequest, RequestOp};
 use api::{Code, Status};
-use lifecycle::machine::Health;
-use lifecycle::repair::{Evidence, Quarantine};
-use member::replicate::Input;
-use member::request::Request;
+use lifecycle::{Evidence, Health, Quarantine};
+use member::{Input, Request};
 use telemetry::log::{self, field};
 use tokio::sync::watch;
 
@@ -71,7 +69,7 @@ impl Node {
         self.refresh_health();
     }
 
-    /// See [`lifecycle::machine::Action::EndQuarantine`].
+    /// See [`lifecycle::Action::EndQuarantine`].
     pub(crate) fn end_database_quarantine(&self) -> Result<(), String> {
         let has_ended = self.quarantine.send_if_modified(|state| {
             let has_ended = state
@@ -133,7 +131,7 @@ impl Node {
 
     /// Whether a client can do better at another member.
     pub(crate) fn has_other_voters(&self) -> bool {
-        let is_other = |member: &member::cluster::Member| !member.is_learner && member.id() != self.member_id();
+        let is_other = |member: &member::Member| !member.is_learner && member.id() != self.member_id();
         self.cluster().read(|state| state.members.values().any(is_other))
     }
 

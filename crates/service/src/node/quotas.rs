@@ -8,9 +8,7 @@ use api::{Code, Error, Status};
 use bytes::Bytes;
 use compat::sizes;
 use compat::strconv::escape;
-use member::apply::Response;
-use member::prefix_quota::{Excess, Reservation, Verdict, View, check_settings, reaches_settings};
-use member::request::Request;
+use member::{Excess, QuotaVerdict, QuotaView, Request, Reservation, Response, check_settings, reaches_settings};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::Notify;
@@ -67,9 +65,11 @@ impl Node {
         if self.may_be_inapplicable(&request) {
             Box::pin(self.check_applicable(caller.client(), &request)).await?;
         }
-        let verdict = self.prefix_quotas().check(&self.state, &request, View::Local, || self.now());
+        let verdict = self
+            .prefix_quotas()
+            .check(&self.state, &request, QuotaView::Local, None, || self.now());
         let reservation = match verdict.map_err(|error| self.read_error(error))? {
-            Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
+            QuotaVerdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
             verdict => Box::pin(self.wait_for_quota(caller, request, verdict)).await?,
         };
         let mut guard = ReservationGuard {
@@ -114,40 +114,38 @@ impl Node {
         &self,
         caller: &Caller,
         request: Request,
-        mut verdict: Verdict,
+        mut verdict: QuotaVerdict,
     ) -> Result<Reservation, Status> {
         let (request, deadline) = (Arc::new(request), self.now() + self.limits.request_timeout);
-        let (mut view, turn) = (View::Local, Arc::new(Notify::new()));
+        let (mut view, turn) = (QuotaView::Local, Arc::new(Notify::new()));
         // The first check had no ticket, so the next one follows at once.
         turn.notify_one();
         let woken = turn.clone();
         let mut ticket = self.prefix_quotas().ticket(move || woken.notify_one());
         loop {
             match verdict {
-                Verdict::Admit(reservation, warnings) => {
+                QuotaVerdict::Admit(reservation, warnings) => {
                     warnings.iter().for_each(|excess| self.report_excess(excess, true));
                     return Ok(reservation);
                 }
-                Verdict::Reject(excess) => {
+                QuotaVerdict::Reject(excess) => {
                     self.report_excess(&excess, false);
                     return Err(excess.status(escape, sizes::text));
                 }
-                Verdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
-                Verdict::Wait => _ = tokio::time::timeout(RECHECK_INTERVAL, turn.notified()).await,
-                Verdict::Confirm => {
+                QuotaVerdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
+                QuotaVerdict::Wait => _ = tokio::time::timeout(RECHECK_INTERVAL, turn.notified()).await,
+                QuotaVerdict::Confirm => {
                     self.read_index().await?;
                     // A rejection reveals the quota, and the result of a transaction's comparisons.
                     self.auth().check_applied(&self.identify(caller).await?, &request, self.lessor())?;
-                    view = View::Confirmed;
+                    view = QuotaView::Confirmed;
                 }
             }
-            let is_slow = view == View::Confirmed && matches!(*request, Request::Txn(_));
+            let is_slow = view == QuotaView::Confirmed && matches!(*request, Request::Txn(_));
             let (member, request, now) = (self.state.clone(), request.clone(), self.now());
             ticket.is_overdue = now + self.limits.request_timeout / 2 >= deadline;
             let check = move || {
-                let verdict = member
-                    .prefix_quotas
-                    .check_in_turn(&member, &request, view, Some(&mut ticket), || now);
+                let verdict = member.prefix_quotas.check(&member, &request, view, Some(&mut ticket), || now);
                 (verdict, ticket)
             };
             let checked = if is_slow {

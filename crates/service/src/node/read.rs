@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::{Error, LeaseId, Status};
-use member::propose::Waiters;
-use member::replicate::{Input, ReadContext, Witness};
+use member::{Input, ReadContext, Waiters, Witness};
 use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
@@ -36,12 +35,12 @@ impl Node {
 
     /// Whether a linearizable read can skip the read index, because this member is the only one and its state is
     /// current.
-    pub fn reads_are_local(&self) -> bool {
+    pub(crate) fn reads_are_local(&self) -> bool {
         self.progress().reads_are_local()
     }
 
     /// Waits until this member has applied every write that any member acknowledged before this call.
-    pub async fn read_index(&self) -> Result<(), Status> {
+    pub(crate) async fn read_index(&self) -> Result<(), Status> {
         self.await_read(RaftCommand::Read, |_| std::future::pending()).await
     }
 
@@ -126,7 +125,7 @@ impl Node {
     ///
     /// # Errors
     /// `etcdserver: request timed out`
-    pub async fn probe_wal(&self) -> Result<(), Status> {
+    pub(crate) async fn probe_wal(&self) -> Result<(), Status> {
         let (sender, mut receiver) = oneshot::channel();
         self.log.send(LogCommand::Probe(sender));
         wait(&mut receiver, self.limits.request_timeout).await

@@ -6,14 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use api::methods::Method;
-use api::{Code, Status};
+use api::{Code, Method, Status};
 use gateway::Peer;
 use http2::BoxFuture;
-use lifecycle::machine::Health;
-use lifecycle::machine::policy::{Recovery, Rules};
-use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
-use member::fitness::{Cause, Outlook, Verdict};
+use lifecycle::{Health, Recovery, Rules};
+use member::{Call, Cause, Connection, Decision, MAX_RETRIED_BYTES, Outlook, Redirector, Retries, Verdict};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -157,7 +154,8 @@ impl Node {
     pub(crate) fn lasting_stall(&self) -> Option<Cause> {
         let stall = (*self.redirects.stall.borrow())?;
         // A very slow disk is always stalled, but completes each call in time.
-        let times_out = stall.cause == Cause::Damaged || self.progress().longest_wait() >= self.limits.request_timeout;
+        let times_out =
+            stall.cause == Cause::Damaged || self.progress().condition.longest_wait() >= self.limits.request_timeout;
         (times_out && self.now() >= stall.lasting_from).then_some(stall.cause)
     }
 
@@ -166,7 +164,7 @@ impl Node {
     pub(crate) fn unhealthy_cause(&self) -> Option<Cause> {
         if self.condition().health == Health::Distrusted {
             Some(Cause::Damaged)
-        } else if self.progress().outlook() == Outlook::QuorumGone {
+        } else if self.progress().condition.outlook() == Outlook::QuorumGone {
             None
         } else {
             self.lasting_stall()
@@ -219,7 +217,7 @@ impl Node {
     }
 
     fn redirector(&self) -> MutexGuard<'_, Redirector> {
-        let are_others_fit = self.progress().outlook() == Outlook::OthersFit;
+        let are_others_fit = self.progress().condition.outlook() == Outlook::OthersFit;
         let mut redirector = self.redirects.redirector.lock();
         redirector.set_others_fit(are_others_fit);
         redirector
@@ -256,14 +254,14 @@ impl Node {
     /// Whether the call fails here for lack of a leader, while another member may have one.
     fn misses_leader(&self, caller: &Caller) -> bool {
         let progress = self.progress();
-        caller.needs_leader() && !progress.expects_leader() && progress.outlook() != Outlook::QuorumGone
+        caller.needs_leader() && !progress.expects_leader() && progress.condition.outlook() != Outlook::QuorumGone
     }
 
     /// Whether a stalled member can complete this call all the same, as behind a wrong MTU.
     fn can_complete(&self, call: Redirectable<'_>, cause: Cause) -> bool {
         let is_recent = |at| self.now() < at + self.limits.election;
         let is_small = call.message.len() <= SMALL_REQUEST_BYTES;
-        cause == Cause::WritesLost && is_small && self.progress().current_at().is_some_and(is_recent)
+        cause == Cause::WritesLost && is_small && self.progress().condition.current_at().is_some_and(is_recent)
     }
 
     /// Decides whether a stalled member serves a new call that needs a quorum.

@@ -10,11 +10,9 @@ use backend::schema::StoredMember;
 use bytes::Bytes;
 use compat::url::{self, Url};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use lifecycle::bootstrap::ExistingCluster;
-use member::cluster::{Member, Version};
-use member::replicate::Witness;
-use net::dialler::Dialler;
-use net::fetch::{Call, CallError, Client, FullResponse};
+use lifecycle::ExistingCluster;
+use member::{Member, Version, Witness};
+use net::{Call, CallError, Client, Dialler, FullResponse};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -47,7 +45,7 @@ impl From<RemoteCluster> for ExistingCluster {
 
 /// The response of `/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct RemoteVersions {
+pub(crate) struct RemoteVersions {
     /// The version of the member's binary.
     #[serde(rename = "etcdserver", default)]
     pub server: String,
@@ -57,18 +55,14 @@ pub struct RemoteVersions {
 }
 
 impl RemoteVersions {
-    pub fn server(&self) -> Option<Version> {
+    pub(crate) fn server(&self) -> Option<Version> {
         self.server.parse().ok()
-    }
-
-    pub fn cluster(&self) -> Option<Version> {
-        self.cluster.parse().ok()
     }
 }
 
 /// The response of `/members/hashkv`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteHash {
+pub(crate) struct RemoteHash {
     #[serde(default)]
     pub header: RemoteHeader,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -81,7 +75,7 @@ pub struct RemoteHash {
 
 /// The header of a [`RemoteHash`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteHeader {
+pub(crate) struct RemoteHeader {
     /// The member's current revision.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revision: i64,
@@ -93,7 +87,7 @@ fn is_zero<N: Default + PartialEq>(number: &N) -> bool {
 
 /// The result of a lease request that was forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Forwarded<T> {
+pub(crate) enum Forwarded<T> {
     Done(T),
     /// The lease does not exist. A retry would not help.
     NotFound,
@@ -103,7 +97,7 @@ pub enum Forwarded<T> {
 
 /// The result of a learner promotion on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Promotion {
+pub(crate) enum Promotion {
     Done(Vec<Member>),
     NotFound,
     NotReady,
@@ -115,7 +109,7 @@ pub enum Promotion {
 
 /// The HTTP client for other members' peer endpoints.
 #[derive(Clone)]
-pub struct Peers {
+pub(crate) struct Peers {
     client: Arc<Client>,
     dialler: Arc<Dialler>,
     pub(super) renewals: Arc<Renewals>,
@@ -127,7 +121,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(dialler: Dialler) -> Peers {
+    pub(crate) fn new(dialler: Dialler) -> Peers {
         let dialler = Arc::new(dialler);
         Peers {
             client: Arc::new(Client::new(dialler.clone())),
@@ -139,12 +133,12 @@ impl Peers {
         }
     }
 
-    pub fn dialler(&self) -> &Arc<Dialler> {
+    pub(crate) fn dialler(&self) -> &Arc<Dialler> {
         &self.dialler
     }
 
     /// With a member's own TLS settings and source address.
-    pub(crate) fn of(prepared: &config::startup::Prepared) -> Peers {
+    pub(crate) fn of(prepared: &config::Prepared) -> Peers {
         let (tls, trust) = prepared.tls.dialling.clone();
         Peers::new(Dialler::new(tls, trust).from_address(prepared.config.member_local_address()))
     }
@@ -168,7 +162,7 @@ impl Peers {
     ///
     /// # Errors
     /// The request fails, or its response is not a member list.
-    pub async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, CallError> {
+    pub(crate) async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, CallError> {
         self.members_of(url, None, timeout).await
     }
 
@@ -208,7 +202,7 @@ impl Peers {
     ///
     /// # Errors
     /// The request fails, or its response is invalid.
-    pub async fn version(&self, url: &str, timeout: Duration) -> Result<RemoteVersions, CallError> {
+    pub(crate) async fn version(&self, url: &str, timeout: Duration) -> Result<RemoteVersions, CallError> {
         let response = self.request(url, &Call::get("/version"), timeout).await?;
         // etcd before 2.1 lacks this endpoint.
         if response.status == StatusCode::NOT_FOUND {
@@ -226,7 +220,7 @@ impl Peers {
     ///
     /// # Errors
     /// The request fails, or its response is invalid.
-    pub async fn downgrade_enabled(&self, url: &str, timeout: Duration) -> Result<bool, CallError> {
+    pub(crate) async fn downgrade_enabled(&self, url: &str, timeout: Duration) -> Result<bool, CallError> {
         let response = self.request(url, &Call::get("/downgrade/enabled"), timeout).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Ok(false);
@@ -246,12 +240,8 @@ impl Peers {
     }
 
     /// Forwards a renewal to the leader, in a batch if possible. Returns the TTL in seconds.
-    pub async fn renew(&self, url: &str, id: LeaseId, timeout: Duration) -> Forwarded<i64> {
-        self.renew_as(None, url, id, timeout).await
-    }
-
-    /// As [`Peers::renew`]. With a `witness`, the caller must discard the result if it has left that term meanwhile.
-    pub(crate) async fn renew_as(
+    /// With a `witness`, the caller must discard the result if it has left that term meanwhile.
+    pub(crate) async fn renew(
         &self,
         witness: Option<Witness>,
         url: &str,
@@ -274,7 +264,7 @@ impl Peers {
     }
 
     /// Forwards a time-to-live request to the leader.
-    pub async fn time_to_live(
+    pub(crate) async fn time_to_live(
         &self,
         url: &str,
         id: LeaseId,
@@ -319,7 +309,7 @@ impl Peers {
     }
 
     /// Forwards a learner's promotion to the leader.
-    pub async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, timeout: Duration) -> Promotion {
+    pub(crate) async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, timeout: Duration) -> Promotion {
         let mut call = Call::get(format!("/members/promote/{}", id.0));
         call.method = Method::POST;
         if let Some(token) = token.and_then(|token| HeaderValue::from_bytes(token).ok()) {
@@ -350,7 +340,7 @@ impl Peers {
     /// # Errors
     /// The request fails, or its response is invalid. For a compacted or future revision, the error contains the
     /// member's message.
-    pub async fn hash_kv(
+    pub(crate) async fn hash_kv(
         &self,
         url: &str,
         cluster: ClusterId,

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use config::{Config, InitialCluster};
 use futures_util::future::join_all;
-use net::fetch::Call;
+use net::Call;
 use prost::Message;
 
 use super::calls::{PROTOBUF, Peers};
 
-pub const PATH: &str = "/members/failed-start";
+pub(crate) const PATH: &str = "/members/failed-start";
 /// The process exits this much later at most.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The sender may not have read its ID, so it gives its name and peer URLs.
 #[derive(Clone, PartialEq, Message)]
-pub struct FailedStart {
+pub(crate) struct FailedStart {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(string, repeated, tag = "2")]
@@ -25,7 +25,7 @@ pub struct FailedStart {
 }
 
 /// A receiver truncates the text, and a truncated command could do harm. So the error gives way to the advice.
-pub fn with_advice(error: String, advice: Option<&str>) -> String {
+pub(crate) fn with_advice(error: String, advice: Option<&str>) -> String {
     /// What the receivers of all releases keep.
     const KEPT_BYTES: usize = 1024;
     const MIN_ERROR_BYTES: usize = 100;
@@ -38,7 +38,7 @@ pub fn with_advice(error: String, advice: Option<&str>) -> String {
 }
 
 /// Sends `reason` to the other members of `--initial-cluster`. It is only a hint for the doctor, so errors are ignored.
-pub async fn announce(config: &Config, peers: Peers, reason: String) {
+pub(crate) async fn announce(config: &Config, peers: Peers, reason: String) {
     let Ok(cluster) = InitialCluster::parse(&config.initial_cluster) else {
         return;
     };

@@ -6,28 +6,28 @@ use api::ClusterId;
 use api::pb::raftpb;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
-use net::fetch::{Call, CallError};
+use net::{Call, CallError};
 use prost::Message;
 
 use super::calls::{PROTOBUF, Peers, cluster_header};
 use super::secret::{self, SECRET};
 
-pub const REPAIR_PATH: &str = "/members/repair";
-pub const IMAGE_PATH: &str = "/members/repair/image";
-pub const JOIN_PATH: &str = "/members/join";
-pub const PROMOTE_PATH: &str = "/members/join/promote";
+pub(crate) const REPAIR_PATH: &str = "/members/repair";
+pub(crate) const IMAGE_PATH: &str = "/members/repair/image";
+pub(crate) const JOIN_PATH: &str = "/members/join";
+pub(crate) const PROMOTE_PATH: &str = "/members/join/promote";
 /// In each response of a process that waits to join. The value identifies the process.
-pub const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
+pub(crate) const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
 /// In those responses of an earlier release, if the process has no data.
-pub const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
+pub(crate) const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
 /// In the response to `/members`: the ID of the member that responds. Only if the request has this header too.
-pub const RESPONDER: HeaderName = HeaderName::from_static("quorate-member");
+pub(crate) const RESPONDER: HeaderName = HeaderName::from_static("quorate-member");
 /// In the response to `/members`; see [`ExistingCluster::is_restored`].
-pub const RESTORED: HeaderName = HeaderName::from_static("quorate-restored");
+pub(crate) const RESTORED: HeaderName = HeaderName::from_static("quorate-restored");
 
 /// A request about one member of the cluster.
 #[derive(Clone, PartialEq, Message)]
-pub struct MemberRequest {
+pub(crate) struct MemberRequest {
     #[prost(fixed64, tag = "1")]
     pub member: u64,
     /// For a part of an image: [`Offer::token`], and the offset.
@@ -122,8 +122,7 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use net::dialler::Dialler;
-    use net::tls::{TlsSettings, Trust};
+    use net::{Dialler, TlsSettings, Trust};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use api::pb::raftpb::{self, MessageType};
 use api::{ClusterId, MemberId};
 use http::{HeaderValue, StatusCode};
-use member::cluster::{Member, Version};
-use net::fetch::{Call, CallError};
+use member::{Member, Version};
+use net::{Call, CallError};
 use prost::Message;
 
 use super::calls::{PROTOBUF, Peers, RemoteCluster, cluster_header};
@@ -20,7 +20,7 @@ const MIN_VERSION: Version = Version::new(3, 0, 0);
 
 /// Distinguishes this process from others that run as the same member.
 #[derive(Clone, Copy, Debug)]
-pub struct LocalIdentity {
+pub(crate) struct LocalIdentity {
     pub cluster: ClusterId,
     pub id: MemberId,
     /// The process incarnation, as in [`peer::Config::life`].
@@ -29,7 +29,7 @@ pub struct LocalIdentity {
 
 /// The process that responds at a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerIdentity {
+pub(crate) enum PeerIdentity {
     /// This process.
     Itself,
     /// Another process with this member's ID.
@@ -46,7 +46,7 @@ pub enum PeerIdentity {
 
 impl PeerIdentity {
     /// Whether this is a member that has not published its name yet, which each does soon after it starts.
-    pub fn is_nameless(&self) -> bool {
+    pub(crate) fn is_nameless(&self) -> bool {
         matches!(self, PeerIdentity::Member(member) if !member.is_started())
     }
 }
@@ -74,7 +74,7 @@ impl Peers {
     ///
     /// # Errors
     /// Nothing responds, or the response is not an etcd's.
-    pub async fn identify(
+    pub(crate) async fn identify(
         &self,
         url: &str,
         local: LocalIdentity,
@@ -127,7 +127,7 @@ impl Peers {
     ///
     /// # Errors
     /// The connection fails or times out.
-    pub async fn probe_incarnation(
+    pub(crate) async fn probe_incarnation(
         &self,
         url: &str,
         cluster: ClusterId,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use net::fetch::{Call, CallError};
+use net::{Call, CallError};
 
 use super::calls::Peers;
 
@@ -39,8 +39,7 @@ async fn await_silence<F: Future<Output = bool>>(mut responds: impl FnMut() -> F
 
 #[cfg(test)]
 mod tests {
-    use net::dialler::Dialler;
-    use net::tls::{TlsSettings, Trust};
+    use net::{Dialler, TlsSettings, Trust};
 
     use super::*;
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use api::{MemberId, Term};
 use bytes::{Buf, BufMut, Bytes};
 use http::{HeaderMap, StatusCode};
-use member::replicate::Witness;
-use net::fetch::{Call, CallError, FullResponse};
+use member::Witness;
+use net::{Call, CallError, FullResponse};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

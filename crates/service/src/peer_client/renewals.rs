@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use api::{LeaseId, MemberId, Term};
 use http::{HeaderMap, HeaderValue, StatusCode};
-use member::replicate::Witness;
-use net::fetch::Call;
+use member::Witness;
+use net::Call;
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::{Semaphore, oneshot};

@@ -8,21 +8,21 @@ use aws_lc_rs::digest::{SHA256, digest};
 use http::{HeaderName, HeaderValue};
 
 /// In a request.
-pub const SECRET: HeaderName = HeaderName::from_static("quorate-secret");
+pub(crate) const SECRET: HeaderName = HeaderName::from_static("quorate-secret");
 /// In the response to `/members` of a process that repairs itself, or is a learner.
-pub const SECRET_HASH: HeaderName = HeaderName::from_static("quorate-secret-hash");
+pub(crate) const SECRET_HASH: HeaderName = HeaderName::from_static("quorate-secret-hash");
 
 fn hex(bytes: &[u8]) -> HeaderValue {
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     HeaderValue::from_str(&text).expect("hexadecimal digits are valid in a header")
 }
 
-pub fn generate() -> HeaderValue {
+pub(crate) fn generate() -> HeaderValue {
     let mut bytes = [0; 32];
     aws_lc_rs::rand::fill(&mut bytes).expect("the secure RNG is available");
     hex(&bytes)
 }
 
-pub fn hash(secret: &HeaderValue) -> HeaderValue {
+pub(crate) fn hash(secret: &HeaderValue) -> HeaderValue {
     hex(digest(&SHA256, secret.as_bytes()).as_ref())
 }

@@ -5,17 +5,15 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 use bytes::Bytes;
 use http::StatusCode;
-use lifecycle::bootstrap::ExistingCluster;
-use lifecycle::machine::Status;
-use lifecycle::succession::Lineage;
-use net::fetch::Call;
+use lifecycle::{ExistingCluster, Lineage, Status};
+use net::Call;
 use prost::Message;
 
 use super::calls::{Peers, cluster_header, members_from_json};
 use super::healing::{EMPTY, REPAIR_PATH};
 
-pub const STATUS_PATH: &str = "/members/status";
-pub const PREDECESSOR_PATH: &str = "/members/predecessor";
+pub(crate) const STATUS_PATH: &str = "/members/status";
+pub(crate) const PREDECESSOR_PATH: &str = "/members/predecessor";
 
 /// The encoding of a [`Status`].
 #[derive(Clone, PartialEq, Message)]
@@ -52,7 +50,7 @@ struct StatusMessage {
 }
 
 /// `members` is the JSON of the members in `status.cluster`.
-pub fn encode(status: Status, members: Bytes) -> Bytes {
+pub fn encode_status(status: Status, members: Bytes) -> Bytes {
     let message = StatusMessage {
         name: status.name,
         state: status.state,
@@ -72,7 +70,7 @@ pub fn encode(status: Status, members: Bytes) -> Bytes {
     message.encode_to_vec().into()
 }
 
-pub fn decode(body: Bytes) -> Option<Status> {
+pub fn decode_status(body: Bytes) -> Option<Status> {
     let message = StatusMessage::decode(body).ok()?;
     let cluster = match message.cluster {
         Some(id) => Some(ExistingCluster {
@@ -103,7 +101,7 @@ impl Peers {
     pub(crate) async fn status(&self, url: &str, timeout: Duration) -> Option<Status> {
         let response = self.request(url, &Call::get(STATUS_PATH), timeout).await.ok()?;
         match response.status {
-            StatusCode::OK => decode(response.body),
+            StatusCode::OK => decode_status(response.body),
             StatusCode::NOT_FOUND => self.infer_status(url, timeout).await,
             // An earlier release that waits to join. It shows neither its name nor its flags.
             _ if response.headers.contains_key(EMPTY) => Some(Status {

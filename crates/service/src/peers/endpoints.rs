@@ -9,14 +9,12 @@ use api::pb::etcdserverpb as pb;
 use api::pb::leasepb;
 use api::{ClusterId, LeaseId, MemberId};
 use bytes::{Bytes, BytesMut};
-use gateway::{Body, BoxFuture, Versions, response, version_json_as};
+use gateway::{Body, BoxFuture, Versions, response, version_json};
 use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use lifecycle::succession::Lineage;
-use member::cluster::Member;
-use member::lessor::LeaseError;
-use member::replicate::Witness;
+use lifecycle::Lineage;
+use member::{LeaseError, Member, Witness};
 use prost::Message;
 use serde::Deserialize;
 
@@ -39,7 +37,7 @@ const MAX_FAILURE_BYTES: usize = 64 << 10;
 const SERVED_BY_SHADOW: [&str; 2] = ["/version", "/members/max-learners"];
 
 /// The operations that the peer endpoints need from the member.
-pub trait PeerMember: Send + Sync {
+pub(crate) trait PeerMember: Send + Sync {
     fn cluster_id(&self) -> ClusterId;
     /// Sorted by ID.
     fn members(&self) -> Vec<Member>;
@@ -84,7 +82,7 @@ pub trait PeerMember: Send + Sync {
 }
 
 /// The HTTP handler of a member's peer endpoints.
-pub struct PeerEndpoints {
+pub(crate) struct PeerEndpoints {
     member: Arc<dyn PeerMember>,
     healing: Option<Healing>,
     lineage: Option<Lineage>,
@@ -94,7 +92,7 @@ pub struct PeerEndpoints {
 type Handled = Result<Response<Body>, Box<Response<Body>>>;
 
 impl PeerEndpoints {
-    pub fn new(member: Arc<dyn PeerMember>) -> PeerEndpoints {
+    pub(crate) fn new(member: Arc<dyn PeerMember>) -> PeerEndpoints {
         PeerEndpoints {
             member,
             healing: None,
@@ -114,7 +112,7 @@ impl PeerEndpoints {
     }
 
     /// Routes a request by its path.
-    pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn handle(&self, request: Request<Body>) -> Response<Body> {
         self.route(request).await.unwrap_or_else(|rejection| *rejection)
     }
 
@@ -140,7 +138,7 @@ impl PeerEndpoints {
             "/members" => self.members(&method, request.headers().contains_key(RESPONDER)),
             "/version" => {
                 require_method(&method, Method::GET, "GET")?;
-                let body = version_json_as(&self.member.offered_version(), &self.member.versions());
+                let body = version_json(&self.member.offered_version(), &self.member.versions());
                 Ok(response::ok("application/json", Body::full(body)))
             }
             "/downgrade/enabled" => self.downgrade(&method).await,

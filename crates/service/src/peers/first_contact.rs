@@ -12,9 +12,8 @@ use api::pb::raftpb::Message;
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lifecycle::bootstrap::{ExistingCluster, FirstContact};
-use lifecycle::machine::reported_members;
-use member::replicate::Input;
+use lifecycle::{ExistingCluster, FirstContact, reported_members};
+use member::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -46,7 +45,7 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub fn new(is_restored: bool, incarnation: u64) -> Gate {
+    pub(crate) fn new(is_restored: bool, incarnation: u64) -> Gate {
         Gate {
             is_closed: AtomicBool::new(false),
             held: Mutex::default(),
@@ -58,7 +57,7 @@ impl Gate {
     }
 
     /// Responds to a new member's [`MEMBERS_REQUEST`].
-    pub fn respond(&self, node: &Node, to: MemberId, mut request: Bytes) {
+    pub(crate) fn respond(&self, node: &Node, to: MemberId, mut request: Bytes) {
         let Some((incarnation, transport)) = request.try_get_u64().ok().zip(node.transport()) else {
             return;
         };
@@ -68,7 +67,7 @@ impl Gate {
     }
 
     /// Takes a [`MEMBERS_RESPONSE`]. The transport has checked the cluster ID.
-    pub fn receive(&self, node: &Node, from: MemberId, mut response: Bytes) {
+    pub(crate) fn receive(&self, node: &Node, from: MemberId, mut response: Bytes) {
         let (Ok(is_restored), Ok(incarnation)) = (response.try_get_u8(), response.try_get_u64()) else {
             return;
         };
@@ -85,12 +84,12 @@ impl Gate {
         }
     }
 
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
     }
 
     /// Returns the message if the gate is open.
-    pub fn pass(&self, message: Message) -> Option<Message> {
+    pub(crate) fn pass(&self, message: Message) -> Option<Message> {
         if !self.is_closed.load(Ordering::Acquire) {
             return Some(message);
         }
@@ -106,7 +105,7 @@ impl Gate {
         None
     }
 
-    pub fn open(&self, node: &Node) {
+    pub(crate) fn open(&self, node: &Node) {
         let mut held = self.held.lock();
         for message in held.drain(..) {
             node.raft().send(RaftCommand::Input(Input::FromPeer(Box::new(message))));
@@ -114,8 +113,8 @@ impl Gate {
         self.is_closed.store(false, Ordering::Release);
     }
 
-    /// See [`lifecycle::machine::Action::Contact`]. A round that settles nothing ends with a pause.
-    pub async fn contact(&self, node: &Node, mut contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
+    /// See [`lifecycle::Action::Contact`]. A round that settles nothing ends with a pause.
+    pub(crate) async fn contact(&self, node: &Node, mut contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
         let mut others = node.cluster().members();
         others.retain(|member| member.id() != node.member_id());
         let request = Bytes::from([&[MEMBERS_REQUEST], &self.incarnation.to_be_bytes()[..]].concat());

@@ -7,19 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::{MemberId, Status};
-use backend::checksums::VerifiedImage;
+use backend::VerifiedImage;
 use bytes::Bytes;
-use config::Config;
-use config::feature_gates::Feature;
+use config::{Config, Feature};
 use gateway::{Body, response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use lifecycle::bootstrap::ExistingCluster;
-use lifecycle::join::{Admissions, Admit};
-use lifecycle::machine::{self, token_hash};
-use lifecycle::repair::Files;
-use member::cluster::{Member, id};
-use member::maintenance::budget::Urgency;
-use member::snapshot::Outgoing;
+use lifecycle::{Admissions, Admit, ExistingCluster, RepairFiles, token_hash};
+use member::{Member, Outgoing, Urgency};
 use parking_lot::Mutex;
 use prost::Message;
 use telemetry::log::{self, field};
@@ -56,7 +50,7 @@ pub(crate) struct Healing {
     node: Arc<Node>,
     name: String,
     token_hash: u64,
-    files: Files,
+    files: RepairFiles,
     /// The startup has rebuilt the checksums, and could not record that.
     lacks_marker: bool,
     /// The feature gate `SelfRepair`.
@@ -77,7 +71,7 @@ fn text(status: Status) -> String {
 }
 
 impl Healing {
-    pub fn new(node: Arc<Node>, config: &Config, files: Files, is_restored: bool) -> Healing {
+    pub(crate) fn new(node: Arc<Node>, config: &Config, files: RepairFiles, is_restored: bool) -> Healing {
         let is_rebuilt = node.backend().rebuilt_checksums().is_some() && node.store().revision() > 1;
         Healing {
             lacks_marker: is_rebuilt && files.is_verified(),
@@ -95,13 +89,13 @@ impl Healing {
         }
     }
 
-    pub fn serves(&self, path: &str) -> bool {
+    pub(crate) fn serves(&self, path: &str) -> bool {
         // A 404 would make a quarantined member pass for a working one that offers no copy.
         let responds = || self.donates || self.node.notice_damage();
         [REPAIR_PATH, IMAGE_PATH].contains(&path) && responds() || [JOIN_PATH, PROMOTE_PATH].contains(&path)
     }
 
-    pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn handle(&self, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         if head
             .headers
@@ -131,14 +125,14 @@ impl Healing {
     }
 
     /// The body of `/members/status`.
-    pub async fn status(&self) -> Bytes {
+    pub(crate) async fn status(&self) -> Bytes {
         let (node, files) = (&self.node, self.files.clone());
         let read = tokio::time::timeout(node.limits().election, node.read_index());
         let is_current = node.progress().leader() != 0 && read.await.is_ok_and(|read| read.is_ok());
         let is_verified = tokio::task::spawn_blocking(move || files.is_verified()).await.unwrap_or(false);
-        let members = machine::reported_members(node.cluster(), node.progress());
+        let members = lifecycle::reported_members(node.cluster(), node.progress());
         let json = members_json(&members);
-        let status = machine::Status {
+        let status = lifecycle::Status {
             name: self.name.clone(),
             is_quarantined: node.notice_damage(),
             state: node.condition().name().to_owned(),
@@ -156,15 +150,15 @@ impl Healing {
             is_verified: is_verified && !self.lacks_marker,
             database_bytes: node.backend().size(),
         };
-        status::encode(status, json)
+        status::encode_status(status, json)
     }
 
-    pub fn member_id(&self) -> MemberId {
+    pub(crate) fn member_id(&self) -> MemberId {
         self.node.member_id()
     }
 
     /// What `/members` shows while this member may ask for its promotion, or for a copy.
-    pub fn own_secret_hash(&self) -> Option<HeaderValue> {
+    pub(crate) fn own_secret_hash(&self) -> Option<HeaderValue> {
         let may_ask = self.node.cluster().is_local_learner() || self.node.condition().is_quarantined();
         may_ask.then(|| self.node.peers().secret_hash())
     }
@@ -314,7 +308,7 @@ impl Healing {
                     log("removed a member that has lost its data and asks to join again", former);
                 }
                 Admit::AddLearner => {
-                    let id = id::member_id(&applicant.peer_urls, "", Some(node.ids().next()));
+                    let id = member::derive_member_id(&applicant.peer_urls, "", Some(node.ids().next()));
                     let learner = Member {
                         id: id.0,
                         peer_urls: applicant.peer_urls.clone(),
@@ -339,7 +333,7 @@ impl Healing {
             .members()
             .iter()
             .filter(is_absent)
-            .map(member::cluster::Member::describe)
+            .map(member::Member::describe)
             .collect();
         if absent.is_empty() {
             return text(refusal);

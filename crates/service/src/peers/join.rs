@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use api::{ClusterId, MemberId};
 use config::{Config, InitialCluster};
 use futures_util::future::join_all;
-use lifecycle::bootstrap::ExistingCluster;
-use member::cluster::{Member, Version};
-use net::fetch::CallError;
+use lifecycle::ExistingCluster;
+use member::{Member, Version};
+use net::CallError;
 use telemetry::log::{self, error_field, field};
 
 use crate::peer_client::{Peers, RemoteCluster, RemoteVersions};
@@ -38,7 +38,7 @@ pub enum JoinError {
 ///
 /// # Errors
 /// Only when joining an existing cluster: no member responds, or the cluster version is incompatible.
-pub async fn fetch_existing_cluster(
+pub(crate) async fn fetch_existing_cluster(
     config: &Config,
     initial: &InitialCluster,
     peers: &Peers,

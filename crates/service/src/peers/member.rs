@@ -7,10 +7,8 @@ use api::pb::etcdserverpb as pb;
 use api::{ClusterId, Error, LeaseId, MemberId, Status};
 use bytes::Bytes;
 use gateway::{BoxFuture, Metadata, StatusSource, Versions};
-use lifecycle::machine::reported_members;
-use member::cluster::Member;
-use member::lessor::LeaseError;
-use member::replicate::Witness;
+use lifecycle::reported_members;
+use member::{LeaseError, Member, Witness};
 use telemetry::log::{self, error_field, field};
 
 use super::endpoints::PeerMember;
@@ -21,13 +19,13 @@ use crate::queues::Client;
 use crate::report::MemberEndpoints;
 
 /// The peer port's view of a node.
-pub struct NodeMember {
+pub(crate) struct NodeMember {
     node: Arc<Node>,
     endpoints: MemberEndpoints,
 }
 
 impl NodeMember {
-    pub fn new(node: Arc<Node>) -> NodeMember {
+    pub(crate) fn new(node: Arc<Node>) -> NodeMember {
         NodeMember {
             endpoints: MemberEndpoints::new(node.clone()),
             node,

@@ -4,14 +4,12 @@
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use lifecycle::bootstrap::ExistingCluster;
-use lifecycle::succession::{Files, Rivals};
-use member::cluster::{Cluster, Member};
+use lifecycle::{ExistingCluster, LineageFiles, Rivals};
+use member::{Cluster, Member};
 use telemetry::log::{self, field};
 use tokio::task::JoinSet;
 
-use super::Peers;
-use crate::peer_client::LocalIdentity;
+use crate::peer_client::{LocalIdentity, Peers};
 
 /// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,7 +22,7 @@ const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-clu
 ///
 /// # Errors
 /// A message for the operator, with the other process's URL.
-pub async fn check_no_duplicate(peers: &Peers, cluster: &Cluster, incarnation: u64) -> Result<(), String> {
+pub(crate) async fn check_no_duplicate(peers: &Peers, cluster: &Cluster, incarnation: u64) -> Result<(), String> {
     let local = LocalIdentity {
         cluster: cluster.cluster_id(),
         id: cluster.local_id(),
@@ -53,7 +51,7 @@ pub async fn check_no_duplicate(peers: &Peers, cluster: &Cluster, incarnation: u
 
 /// Warns if the name or peer URLs in the data directory differ from the flags, because the directory may belong to
 /// another member.
-pub fn warn_if_flags_differ(stored: &Member, name: &str, peer_urls: &[String]) {
+pub(crate) fn warn_if_flags_differ(stored: &Member, name: &str, peer_urls: &[String]) {
     let moved = stored.peer_urls.iter().all(|url| !peer_urls.contains(url));
     if stored.is_started() && (stored.name != name || moved) {
         log::warn(
@@ -78,7 +76,7 @@ pub fn warn_if_flags_differ(stored: &Member, name: &str, peer_urls: &[String]) {
 ///
 /// # Errors
 /// A message for the operator, which names that member.
-pub async fn check_others_have_no_leader(
+pub(crate) async fn check_others_have_no_leader(
     peers: &Peers,
     cluster: ClusterId,
     others: &[Member],
@@ -97,7 +95,7 @@ pub async fn check_others_have_no_leader(
 pub(crate) async fn check_recovered(
     peers: &Peers,
     rivals: &Rivals,
-    files: &Files,
+    files: &LineageFiles,
     timeout: Duration,
 ) -> Result<(), String> {
     match find_leader(peers, rivals, timeout).await {

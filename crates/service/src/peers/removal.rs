@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::MemberId;
-use lifecycle::removal::{Address, Probe, ProbeKind, ProbeResult, RETRY_INTERVAL, Reception, RemovalDetector, Step};
-use member::cluster::Member;
-use net::fetch::CallError;
+use lifecycle::{Address, PROBE_INTERVAL, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, RemovalStep};
+use member::Member;
+use net::CallError;
 use parking_lot::Mutex;
 use peer::PeerUrl;
 use telemetry::log::{self, field};
@@ -23,7 +23,7 @@ pub(super) const REMOVED: &str = "the member has been permanently removed from t
 
 /// Whether a peer accepted or rejected this member's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReceptionReport {
+pub(crate) struct ReceptionReport {
     pub reception: peer::StreamVerdict,
     /// This member had seen a leader before that connection.
     pub led: bool,
@@ -31,7 +31,7 @@ pub struct ReceptionReport {
 
 /// The detector, shared by the transport and [`watch`].
 #[derive(Default)]
-pub struct RemovalMonitor {
+pub(crate) struct RemovalMonitor {
     detector: Mutex<RemovalDetector>,
     changed: Notify,
     /// The same signal, for the search for a successor.
@@ -40,7 +40,7 @@ pub struct RemovalMonitor {
 
 impl RemovalMonitor {
     /// Records a peer's response to this member's connection, and wakes [`watch`] if that changes anything.
-    pub fn note(&self, peer: MemberId, at: &PeerUrl, observed: ReceptionReport) {
+    pub(crate) fn note(&self, peer: MemberId, at: &PeerUrl, observed: ReceptionReport) {
         let reception = match observed.reception {
             peer::StreamVerdict::Welcome => Reception::Accepted,
             peer::StreamVerdict::Stranger => Reception::Unknown,
@@ -53,14 +53,8 @@ impl RemovalMonitor {
     }
 }
 
-/// Completes when this member was removed.
-pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, incarnation: u64) {
-    log_removal(&node, &claimants(&monitor, &node, incarnation).await);
-    node.mark_removed();
-}
-
-/// As [`watch`], and also completes when a recovered voter has succeeded this member's cluster.
-pub(crate) async fn watch_with(
+/// Completes when this member was removed, or when a recovered voter has succeeded its cluster.
+pub(crate) async fn watch(
     succession: Arc<Succession>,
     monitor: Arc<RemovalMonitor>,
     node: Arc<Node>,
@@ -73,7 +67,7 @@ pub(crate) async fn watch_with(
                 return successor;
             }
             // A membership change makes a suspect too, and sends no signal.
-            let _ = tokio::time::timeout(RETRY_INTERVAL, monitor.suspects_changed.notified()).await;
+            let _ = tokio::time::timeout(PROBE_INTERVAL, monitor.suspects_changed.notified()).await;
         }
     };
     tokio::select! {
@@ -102,13 +96,13 @@ async fn claimants(monitor: &RemovalMonitor, node: &Arc<Node>, incarnation: u64)
         let members = node.cluster().members();
         let step = monitor.detector.lock().step(node.now(), &members, node.progress().leader() != 0);
         match step {
-            Step::Probe(probe) => {
+            RemovalStep::Probe(probe) => {
                 let result = run_probe(node, local, &probe).await.unwrap_or(ProbeResult::Inconclusive);
                 monitor.detector.lock().probed(node.now(), &probe, result);
             }
-            Step::Wait(Some(time)) => tokio::time::sleep(time).await,
-            Step::Wait(None) => monitor.changed.notified().await,
-            Step::Stop(claimants) => return claimants,
+            RemovalStep::Wait(Some(time)) => tokio::time::sleep(time).await,
+            RemovalStep::Wait(None) => monitor.changed.notified().await,
+            RemovalStep::Stop(claimants) => return claimants,
         }
     }
 }

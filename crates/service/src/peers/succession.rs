@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use api::{ClusterId, MemberId, Term};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use lifecycle::removal::Address;
-use lifecycle::succession::{Files, Lineage, Observer, Suspect};
+use lifecycle::{Address, Lineage, LineageFiles, Observer, Suspect};
 use telemetry::log::{self, error_field, field};
 
 use super::removal::{PROBE_TIMEOUT, REMOVED};
@@ -17,7 +16,7 @@ use crate::node::Node;
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Succession {
-    files: Files,
+    files: LineageFiles,
     /// `None` unless this member was recovered.
     pub lineage: Option<Lineage>,
     /// The term in the WAL at startup, which the replicator may not have published yet.
@@ -27,7 +26,12 @@ pub(crate) struct Succession {
 
 impl Succession {
     /// Call it once the data directory is open.
-    pub fn start(files: Files, cluster: ClusterId, member: MemberId, first_term: Term) -> io::Result<Succession> {
+    pub(crate) fn start(
+        files: LineageFiles,
+        cluster: ClusterId,
+        member: MemberId,
+        first_term: Term,
+    ) -> io::Result<Succession> {
         files.mark_started()?;
         let lineage = files.lineage().unwrap_or_else(|error| {
             let advice = "the members of that cluster may serve beside this one: keep them down";
@@ -45,11 +49,11 @@ impl Succession {
         })
     }
 
-    pub fn is_superseded(&self) -> bool {
+    pub(crate) fn is_superseded(&self) -> bool {
         self.is_superseded.load(Ordering::Relaxed)
     }
 
-    pub fn observer(&self, node: &Node) -> Observer<'_> {
+    pub(crate) fn observer(&self, node: &Node) -> Observer<'_> {
         Observer {
             cluster: node.cluster_id(),
             member: node.member_id(),
@@ -59,7 +63,7 @@ impl Succession {
     }
 
     /// The address of the first suspect that proves to be a successor.
-    pub async fn find(&self, node: &Node, suspects: Vec<Suspect>) -> Option<Address> {
+    pub(crate) async fn find(&self, node: &Node, suspects: Vec<Suspect>) -> Option<Address> {
         let mut probes = FuturesUnordered::new();
         for suspect in suspects {
             probes.push(self.probe(node, suspect));
@@ -79,7 +83,7 @@ impl Succession {
     }
 
     /// Logs and records why this member stops.
-    pub async fn yield_to(&self, node: &Node, successor: Address) {
+    pub(crate) async fn yield_to(&self, node: &Node, successor: Address) {
         self.is_superseded.store(true, Ordering::Relaxed);
         log::error(
             REMOVED,

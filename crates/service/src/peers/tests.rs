@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ::member::cluster::Member;
-use ::member::lessor::LeaseError;
-use ::member::replicate::Witness;
+use ::member::{LeaseError, Member, Witness};
 use api::pb::etcdserverpb as pb;
 use api::{ClusterId, LeaseId, MemberId, Term};
 use bytes::Bytes;
@@ -16,10 +14,11 @@ use gateway::{BoxFuture, Versions};
 use http::{HeaderValue, StatusCode};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use net::fetch::{Call, Client, FullResponse};
-use net::tls::{TlsSettings, Trust};
+use net::{Call, CallError, Client, Dialler, FullResponse, TlsSettings, Trust};
 
+use super::endpoints::PeerMember;
 use super::*;
+use crate::peer_client::{CLUSTER_ID, Forwarded, Peers, Promotion, RemoteHash, RemoteHeader};
 use crate::peer_client::{relay, renewals};
 
 const TIMEOUT: Duration = Duration::from_secs(100);
@@ -138,7 +137,7 @@ async fn serve(member: FakeMember) -> (String, Arc<AtomicUsize>) {
                     *request.uri_mut() = http::Uri::from_static("/unknown");
                 }
                 let endpoints = endpoints.clone();
-                async move { Ok::<_, Infallible>(endpoints.handle(request.map(gateway::serve::body)).await) }
+                async move { Ok::<_, Infallible>(endpoints.handle(request.map(gateway::body)).await) }
             });
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service));
         }
@@ -171,12 +170,12 @@ async fn client_round_trips_every_endpoint() {
     assert_eq!((found.id, &found.members), (ClusterId(0xcafe), &members));
     let versions = peers.version(&url, TIMEOUT).await.unwrap();
     assert_eq!(versions.server, api::SERVER_VERSION);
-    assert_eq!(versions.cluster().unwrap().to_string(), "3.6.0");
+    assert_eq!(versions.cluster, "3.6.0");
     assert_eq!(peers.downgrade_enabled(&url, TIMEOUT).await, Ok(true));
-    assert_eq!(peers.renew(&url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
-    assert_eq!(peers.renew(&url, LeaseId(6), TIMEOUT).await, Forwarded::NotFound);
+    assert_eq!(peers.renew(None, &url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
+    assert_eq!(peers.renew(None, &url, LeaseId(6), TIMEOUT).await, Forwarded::NotFound);
     assert!(
-        matches!(peers.renew(&url, LeaseId(-1), TIMEOUT).await, Forwarded::Failed(text) if text.contains("not a primary \
+        matches!(peers.renew(None, &url, LeaseId(-1), TIMEOUT).await, Forwarded::Failed(text) if text.contains("not a primary \
                                                                                                         lessor"))
     );
     match peers.time_to_live(&url, LeaseId(5), true, TIMEOUT).await {
@@ -282,7 +281,7 @@ async fn calls_for_renewals(last: i64, is_etcd: bool) -> usize {
     let (url, _) = serve(fake).await;
     let peers = peers();
     for _ in 0..2 {
-        let renewals = (0..=last).map(|id| peers.renew(&url, LeaseId(id), TIMEOUT));
+        let renewals = (0..=last).map(|id| peers.renew(None, &url, LeaseId(id), TIMEOUT));
         let responses = futures_util::future::join_all(renewals).await;
         assert_eq!(responses[0], Forwarded::NotFound);
         assert!((1..=last).all(|id| responses[id as usize] == Forwarded::Done(id + 10)));
@@ -327,7 +326,7 @@ async fn a_renewal_needs_no_connection_and_names_its_term() {
         assert_eq!(renewals::witness(call.headers()), Some(WITNESS));
         Some(request.response(StatusCode::OK, &renewals::encode([60].into_iter())))
     });
-    assert_eq!(peers.renew_as(Some(WITNESS), &url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
+    assert_eq!(peers.renew(Some(WITNESS), &url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
     assert_eq!(connections.load(Ordering::SeqCst), 0);
 }
 
@@ -342,7 +341,7 @@ async fn a_renewal_whose_note_is_lost_uses_a_connection() {
         assert_eq!(renewals::witness(request.to_http(MemberId(7)).unwrap().headers()), None);
         None
     });
-    assert_eq!(peers.renew(&url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
+    assert_eq!(peers.renew(None, &url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
 }
 
 #[tokio::test]
@@ -361,10 +360,10 @@ async fn only_one_batch_at_a_time_prefers_a_note() {
         while NOTES.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
-        peers.renew(&url, LeaseId(5), TIMEOUT).await
+        peers.renew(None, &url, LeaseId(5), TIMEOUT).await
     };
     tokio::select! {
-        first = peers.renew(&url, LeaseId(5), TIMEOUT) => panic!("a lost note got {first:?}"),
+        first = peers.renew(None, &url, LeaseId(5), TIMEOUT) => panic!("a lost note got {first:?}"),
         second = second => assert_eq!(second, Forwarded::Done(60)),
     }
     assert_eq!(NOTES.load(Ordering::SeqCst), 1);

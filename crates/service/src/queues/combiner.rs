@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use host::threads::AbortOnPanic;
+use host::AbortOnPanic;
 
 use super::sync::{Condvar, Mutex, after_ready_tasks};
 

@@ -4,13 +4,11 @@ use api::MemberId;
 use api::pb::raftpb::Message;
 use api::pb::walpb;
 use crossbeam_channel::Sender;
-use member::admission::Submission;
-use member::replicate::{Input, LogBatch, Proposal, ReadContext, ReplicationStatus};
-use member::snapshot::DiskSnapshot;
+use member::{DiskSnapshot, Input, LogBatch, Proposal, ReadContext, ReplicationStatus, Submission};
 use tokio::sync::oneshot;
 
 /// A command for the replicator.
-pub enum RaftCommand {
+pub(crate) enum RaftCommand {
     Propose(Proposal),
     Submit(Submission),
     Read(ReadContext),
@@ -38,7 +36,7 @@ pub(crate) enum LogCommand {
 }
 
 /// A command for the commit thread, which owns the database file.
-pub enum CommitCommand {
+pub(crate) enum CommitCommand {
     /// Enough is pending to commit before the interval ends.
     Full,
     Commit(oneshot::Sender<()>),

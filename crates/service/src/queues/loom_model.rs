@@ -22,25 +22,25 @@ mod sync {
         static TASKS: RefCell<Vec<Box<dyn FnOnce()>>> = RefCell::default();
     }
 
-    pub fn after_ready_tasks(run: impl FnOnce() + 'static) {
+    pub(crate) fn after_ready_tasks(run: impl FnOnce() + 'static) {
         TASKS.with(|tasks| tasks.borrow_mut().push(Box::new(run)));
     }
 
     /// What this thread's event loop does once its callers have yielded.
-    pub fn run_tasks() {
+    pub(crate) fn run_tasks() {
         TASKS.with(RefCell::take).into_iter().for_each(|run| run());
     }
 
-    pub struct Mutex<T>(loom::sync::Mutex<T>);
-    pub struct Guard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
-    pub struct Condvar(loom::sync::Condvar);
+    pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
+    pub(crate) struct Guard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
+    pub(crate) struct Condvar(loom::sync::Condvar);
 
     impl<T> Mutex<T> {
-        pub fn new(value: T) -> Mutex<T> {
+        pub(crate) fn new(value: T) -> Mutex<T> {
             Mutex(loom::sync::Mutex::new(value))
         }
 
-        pub fn lock(&self) -> Guard<'_, T> {
+        pub(crate) fn lock(&self) -> Guard<'_, T> {
             Guard(Some(self.0.lock().unwrap()))
         }
     }
@@ -60,19 +60,19 @@ mod sync {
     }
 
     impl Condvar {
-        pub fn new() -> Condvar {
+        pub(crate) fn new() -> Condvar {
             Condvar(loom::sync::Condvar::new())
         }
 
-        pub fn notify_one(&self) {
+        pub(crate) fn notify_one(&self) {
             self.0.notify_one();
         }
 
-        pub fn wait<T>(&self, guard: &mut Guard<'_, T>) {
+        pub(crate) fn wait<T>(&self, guard: &mut Guard<'_, T>) {
             guard.0 = Some(self.0.wait(guard.0.take().unwrap()).unwrap());
         }
 
-        pub fn wait_until<T>(&self, _: &mut Guard<'_, T>, _: Instant) {
+        pub(crate) fn wait_until<T>(&self, _: &mut Guard<'_, T>, _: Instant) {
             unreachable!("the models have no ticks, which would hide a stranded command");
         }
     }

@@ -6,7 +6,7 @@ mod combiner_tests;
 mod commands;
 #[cfg(test)]
 mod loom_model;
-pub mod pool;
+pub(crate) mod pool;
 mod wakeups;
 
 /// The primitives that `loom_model` replaces.
@@ -21,17 +21,17 @@ mod sync {
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use member::driver::ApplyCommand;
+use member::ApplyCommand;
 
 pub(crate) use combiner::{Batch, Combiner, Machine, Tick};
 pub(crate) use commands::LogCommand;
-pub use commands::{CommitCommand, RaftCommand};
-pub use pool::{Client, Pool, Pools};
-pub use wakeups::deliver_wakeups;
+pub(crate) use commands::{CommitCommand, RaftCommand};
+pub(crate) use pool::{Client, Pool, Pools};
+pub(crate) use wakeups::deliver_wakeups;
 pub(crate) use wakeups::{Waiter, Wakeups};
 
 /// One queue for each of the member's threads. They are created first, because both the node and the threads need them.
-pub struct Queues {
+pub(crate) struct Queues {
     pub(crate) raft: Arc<Combiner<RaftCommand>>,
     pub(crate) log: Arc<Combiner<LogCommand>>,
     pub(crate) apply: Arc<Combiner<ApplyCommand>>,
@@ -39,7 +39,7 @@ pub struct Queues {
 }
 
 impl Queues {
-    pub fn new() -> Queues {
+    pub(crate) fn new() -> Queues {
         Queues {
             raft: Arc::new(Combiner::new()),
             log: Arc::new(Combiner::new()),
@@ -57,7 +57,7 @@ impl Default for Queues {
 
 /// Starts a thread, or exits the process.
 pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> std::thread::Thread {
-    host::threads::spawn(name, run).unwrap_or_else(|error| {
+    host::spawn_thread(name, run).unwrap_or_else(|error| {
         telemetry::log::fatal("failed to start a thread", &[telemetry::log::error_field(&error)])
     })
 }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::spawn;
 
 /// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
-pub const MAX_QUEUED_PER_CLIENT: usize = 4096;
+pub(crate) const MAX_QUEUED_PER_CLIENT: usize = 4096;
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The nice value (0 to 19) of low-priority pools, so that a burst of large reads does not delay puts. A higher value
@@ -24,7 +24,7 @@ const NICENESS: i32 = 5;
 
 /// The unit of fair scheduling in a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Client {
+pub(crate) enum Client {
     /// An HTTP/2 connection, identified by its address in memory.
     Connection(usize),
     /// A JSON gateway connection, identified by its remote address if it has one.
@@ -36,7 +36,7 @@ pub enum Client {
 impl Client {
     /// Whether a response can be encoded in chunks as the client reads. The JSON gateway needs the complete response to
     /// convert it.
-    pub fn supports_chunked_responses(self) -> bool {
+    pub(crate) fn supports_chunked_responses(self) -> bool {
         matches!(self, Client::Connection(_))
     }
 }
@@ -91,7 +91,7 @@ struct Shared {
 
 /// The threads exit when the last clone is dropped.
 #[derive(Clone)]
-pub struct Pool {
+pub(crate) struct Pool {
     shared: Arc<Shared>,
     _open: Arc<CloseOnDrop>,
 }
@@ -108,7 +108,7 @@ impl Drop for CloseOnDrop {
 impl Pool {
     /// Starts `threads` threads, named `name-N`. Low-priority threads yield to every other process on a busy host, so
     /// they do not suit short tasks that a caller waits for.
-    pub fn start(name: &str, threads: usize, low_priority: bool) -> Pool {
+    pub(crate) fn start(name: &str, threads: usize, low_priority: bool) -> Pool {
         let shared = Arc::new(Shared::default());
         for number in 0..threads {
             let shared = shared.clone();
@@ -136,7 +136,7 @@ impl Pool {
     }
 
     /// Runs the second stage of work that [`Pool::run`] began, ahead of all clients' queues.
-    pub async fn finish(&self, work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
+    pub(crate) async fn finish(&self, work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
         let (sender, done) = oneshot::channel();
         let work = move || {
             work();
@@ -160,7 +160,7 @@ impl Pool {
     ///
     /// # Errors
     /// `etcdserver: too many requests` if the client's queue is full.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         client: Client,
         work: impl FnOnce() -> T + Send + 'static,
@@ -181,7 +181,7 @@ impl Pool {
 
 /// The pools for work that would block all connections of a connection thread.
 #[derive(Clone)]
-pub struct Pools {
+pub(crate) struct Pools {
     /// Reads that visit many keys or return many bytes, one chunk per task.
     pub reads: Pool,
     /// Reads that visit more keys than Kubernetes' largest page.
@@ -193,7 +193,7 @@ pub struct Pools {
 }
 
 impl Pools {
-    pub fn start() -> Pools {
+    pub(crate) fn start() -> Pools {
         let cores = host::workers();
         Pools {
             reads: Pool::start("read", cores.max(2), true),

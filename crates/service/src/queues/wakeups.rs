@@ -7,7 +7,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use api::Status;
-use member::apply::Response;
+use member::Response;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -48,7 +48,7 @@ impl<T> Waiter<T> {
 }
 
 /// Delivers the results in this thread's mailbox. Each connection thread runs it as a task.
-pub async fn deliver_wakeups() {
+pub(crate) async fn deliver_wakeups() {
     let mailbox = MAILBOX.with(|mailbox| mailbox.get_or_init(Arc::default).clone());
     loop {
         mailbox.filled.notified().await;

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use api::{Error, Status};
 use audit::Audit;
 use compat::requests;
-use member::apply::{Applied, Observer, Response};
-use member::propose::{Body, RequestIds};
+use member::{Applied, Body, Observer, RequestIds, Response};
 use prost::Message;
 use telemetry::log::{self, error_field, field};
 use telemetry::metrics::{CachedSeries, Histogram, Metrics};
@@ -16,7 +15,7 @@ use crate::node::Node;
 use crate::report::changes;
 
 /// Reports each applied request to the metrics, the log and the audit log.
-pub struct ApplyReporter {
+pub(crate) struct ApplyReporter {
     metrics: Arc<Metrics>,
     /// `--warning-apply-duration`.
     warning_threshold: Duration,
@@ -28,7 +27,7 @@ pub struct ApplyReporter {
 }
 
 impl ApplyReporter {
-    pub fn new(node: &Node) -> ApplyReporter {
+    pub(crate) fn new(node: &Node) -> ApplyReporter {
         ApplyReporter {
             metrics: node.metrics().clone(),
             warning_threshold: node.limits().warning_apply,
@@ -93,7 +92,7 @@ impl Observer for ApplyReporter {
 }
 
 /// The fields of an `apply request took too long` line.
-pub struct SlowRequest<'a> {
+pub(crate) struct SlowRequest<'a> {
     pub took: Duration,
     pub expected: Duration,
     /// The kind of read; empty for a request from the Raft log.
@@ -105,7 +104,7 @@ pub struct SlowRequest<'a> {
 
 /// Counts and logs a slow request. Operators alert on both the metric and the line.
 #[cold]
-pub fn report_slow_request(metrics: &Metrics, slow: &SlowRequest<'_>) {
+pub(crate) fn report_slow_request(metrics: &Metrics, slow: &SlowRequest<'_>) {
     metrics.server_slow_apply_total.inc();
     let mut fields = vec![
         field("took", slow.took),

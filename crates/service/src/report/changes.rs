@@ -3,15 +3,14 @@
 use api::MemberId;
 use api::pb::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use compat::sizes;
-use member::apply::ApplyEvent;
-use member::cluster::{Member, Version};
+use member::{ApplyEvent, Member, Version};
 use prost::Message;
 use telemetry::log::{self, Field, error_field, field};
 
 use crate::node::Node;
 
 /// Logs a change that the applier reports.
-pub fn log_applied(node: &Node, fact: &ApplyEvent) {
+pub(crate) fn log_applied(node: &Node, fact: &ApplyEvent) {
     match fact {
         ApplyEvent::Added(member) => log_with_ids(
             node,
@@ -71,7 +70,7 @@ pub fn log_applied(node: &Node, fact: &ApplyEvent) {
 }
 
 /// Logs an applied Auth entry, if it changes users, roles or the auth switch.
-pub fn log_auth_change(entry: &[u8]) {
+pub(crate) fn log_auth_change(entry: &[u8]) {
     let Ok(request) = InternalRaftRequest::decode(entry) else { return };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match request {
@@ -142,7 +141,7 @@ pub fn log_auth_change(entry: &[u8]) {
 }
 
 /// Logs the members that were loaded from the database or from a leader's snapshot.
-pub fn log_recovered_members(node: &Node, members: &[Member]) {
+pub(crate) fn log_recovered_members(node: &Node, members: &[Member]) {
     for member in members {
         log_with_ids(
             node,
@@ -157,7 +156,7 @@ pub fn log_recovered_members(node: &Node, members: &[Member]) {
 }
 
 /// Logs that this member's name and client URLs are applied, after which it serves clients.
-pub fn log_published(node: &Node) {
+pub(crate) fn log_published(node: &Node) {
     let local = node.cluster().member(node.member_id()).unwrap_or_default();
     let attributes = format!("{{Name:{} ClientURLs:[{}]}}", local.name, local.client_urls.join(" "));
     log::info(
@@ -181,7 +180,7 @@ fn log_with_ids(node: &Node, message: &str, fields: Vec<Field<'_>>) {
 }
 
 /// Formats a cluster version as etcd logs it.
-pub fn major_minor(version: Version) -> String {
+pub(crate) fn major_minor(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 

@@ -6,20 +6,20 @@ use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
 use gateway::{Alarm, BoxFuture, StatusSource, Versions};
-use lifecycle::machine::Health;
-use member::fitness::Cause;
+use lifecycle::Health;
+use member::Cause;
 use tokio::sync::oneshot;
 
 use crate::node::{Node, storage_version, unfit_error};
 use crate::queues::RaftCommand;
 
 /// Implements the gateway's `Pages` on a running [`Node`].
-pub struct MemberEndpoints {
+pub(crate) struct MemberEndpoints {
     node: Arc<Node>,
 }
 
 impl MemberEndpoints {
-    pub fn new(node: Arc<Node>) -> MemberEndpoints {
+    pub(crate) fn new(node: Arc<Node>) -> MemberEndpoints {
         MemberEndpoints { node }
     }
 
@@ -109,7 +109,7 @@ impl StatusSource for MemberEndpoints {
         })
     }
 
-    fn fetch_raft_status(&self) -> BoxFuture<String> {
+    fn raft_status(&self) -> BoxFuture<String> {
         let (sender, receiver) = oneshot::channel();
         self.node.raft().send(RaftCommand::StatusJson(sender));
         // The member is stopping.

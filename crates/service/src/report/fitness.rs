@@ -1,7 +1,7 @@
 //! Logs and counts this member's changes of fitness, and its automatic leadership transfers.
 
 use config::Config;
-use member::fitness::{Cause, Transfer, TransferCause, Verdict};
+use member::{Cause, Transfer, TransferCause, Verdict};
 use recorder::EventKind;
 use telemetry::log::{self, field};
 use telemetry::metrics::Metrics;
@@ -9,7 +9,7 @@ use telemetry::metrics::Metrics;
 use crate::node::Node;
 
 /// Creates all series, because one that appears with its first increment would hide that increment from `increase()`.
-pub fn register(metrics: &Metrics, config: &Config) {
+pub(crate) fn register(metrics: &Metrics, config: &Config) {
     for cause in Cause::ALL {
         metrics.step_asides_total.with(&[cause.name()]);
     }
@@ -23,19 +23,22 @@ pub fn register(metrics: &Metrics, config: &Config) {
 
 pub(super) fn refresh(metrics: &Metrics, node: &Node) {
     let progress = node.progress();
-    let current = progress.verdict().cause();
+    let current = progress.condition.verdict().cause();
     for cause in Cause::ALL {
         metrics.unfit.with(&[cause.name()]).set(i64::from(current == Some(cause)));
     }
     let condition = node.condition().name();
-    for state in lifecycle::machine::State::named().filter(|state| state.phase.has_member()) {
+    for state in lifecycle::State::named().filter(|state| state.phase.has_member()) {
         metrics.state.with(&[state.name()]).set(i64::from(state.name() == condition));
     }
-    let lag = progress.current_at().map(|at| node.now().saturating_sub(at).as_secs_f64());
+    let lag = progress
+        .condition
+        .current_at()
+        .map(|at| node.now().saturating_sub(at).as_secs_f64());
     metrics.replication_lag_seconds.set(lag.unwrap_or(f64::INFINITY));
 }
 
-pub fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
+pub(crate) fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
     let id = field("local-member-id", node.member_id().to_string());
     let Some(cause) = verdict.cause() else {
         node.record_event(EventKind::Fit, "");
@@ -53,7 +56,7 @@ pub fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
     log::warn(message, &[id, field("cause", cause.name()), field("reason", cause.description())]);
 }
 
-pub fn transfer_started(node: &Node, transfer: Transfer) {
+pub(crate) fn transfer_started(node: &Node, transfer: Transfer) {
     node.metrics().leader_transfers_total.with(&[transfer.cause.name()]).inc();
     node.record_event(EventKind::Transfer, transfer.cause.name());
     log::warn(

@@ -3,18 +3,16 @@
 use std::sync::Arc;
 
 use api::pb::etcdserverpb::AlarmType;
-use config::feature_gates::{FeatureGates, GATES};
-use member::replicate::ElectionCause;
+use config::{FeatureGates, GATES};
+use member::ElectionCause;
 use telemetry::metrics::{Metrics, RUNTIME_VERSION};
 
 use crate::node::Node;
 
 /// Sets the constant metrics, and registers a hook that refreshes the others before each scrape.
-pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
+pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
     for gate in GATES {
-        let feature = config::feature_gates::Feature::ALL
-            .iter()
-            .find(|feature| feature.name() == gate.name);
+        let feature = config::Feature::ALL.iter().find(|feature| feature.name() == gate.name);
         let enabled = feature.map_or_else(|| gates.is_on(gate.name), |feature| gates.is_enabled(*feature));
         let labels = [gate.name, gate.stage.title()];
         metrics.server_feature_enabled.with(&labels).set(i64::from(enabled));
@@ -59,11 +57,11 @@ fn refresh(metrics: &Metrics, node: &Node) {
     node.cluster().members().iter().for_each(|member| known(member.id(), 1));
     node.cluster().removed().into_iter().for_each(|id| known(id, 0));
     let progress = node.progress();
-    metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
-    metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
+    metrics.write_queue_bytes.set(progress.counters.queued_write_bytes.get() as i64);
+    metrics.write_window_bytes.set(progress.counters.write_window_bytes.get() as i64);
     metrics.log_dropped_lines_total.raise_to(telemetry::log::dropped_lines());
     for listener in ["client", "peer"] {
-        let (counts, streak) = net::accept::rejected_certificates(listener);
+        let (counts, streak) = net::rejected_certificates(listener);
         for (reason, count) in counts {
             metrics.rejected_certificates_total.with(&[listener, reason]).raise_to(count);
         }
@@ -82,8 +80,10 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.server_has_leader.set(i64::from(leader != 0));
     metrics.server_is_leader.set(i64::from(leader == node.member_id().0));
     metrics.server_is_learner.set(i64::from(node.cluster().is_local_learner()));
-    metrics.server_leader_changes_seen_total.raise_to(progress.leader_changes());
-    metrics.write_retries_total.raise_to(progress.write_retries());
+    metrics
+        .server_leader_changes_seen_total
+        .raise_to(progress.counters.leader_changes.get());
+    metrics.write_retries_total.raise_to(progress.counters.write_retries.get());
     metrics.server_proposals_committed_total.set(progress.committed().0 as i64);
     metrics.server_proposals_applied_total.set(progress.applied().0 as i64);
     metrics.server_proposals_pending.set(node.pending_proposals() as i64);

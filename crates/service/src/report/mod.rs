@@ -1,11 +1,11 @@
 //! A member's reporting: log lines, metrics, and the data of the health and debug endpoints.
 
-pub mod applied;
-pub mod changes;
+pub(crate) mod applied;
+pub(crate) mod changes;
 mod endpoints;
-pub mod fitness;
+pub(crate) mod fitness;
 mod gauges;
-pub mod quotas;
+pub(crate) mod quotas;
 
-pub use endpoints::MemberEndpoints;
-pub use gauges::register;
+pub(crate) use endpoints::MemberEndpoints;
+pub(crate) use gauges::register;

@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 
 use compat::strconv::escape;
-use member::prefix_quota::{Table, Usage};
+use member::{QuotaTable, Usage};
 use telemetry::log::{self, field};
 use telemetry::metrics::{Family, Metrics};
 
 use crate::node::excess_action;
 
 /// Logs the settings if they differ from those at `logged_revision`, and updates that.
-pub fn log_change(table: &Table, logged_revision: &mut i64) {
+pub(crate) fn log_change(table: &QuotaTable, logged_revision: &mut i64) {
     if std::mem::replace(logged_revision, table.revision) == table.revision {
         return;
     }
@@ -32,7 +32,7 @@ pub fn log_change(table: &Table, logged_revision: &mut i64) {
     }
 }
 
-pub(super) fn refresh(metrics: &Metrics, table: &Table) {
+pub(super) fn refresh(metrics: &Metrics, table: &QuotaTable) {
     metrics.prefix_quotas.set(table.quotas().len() as i64);
     metrics.prefix_quotas_unreadable.set(i64::from(table.error.is_some()));
     let quotas: Vec<_> = table.quotas().map(|quota| (escape(quota.prefix), quota)).collect();

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use config::startup::Prepared;
+use config::Prepared;
 use futures_util::future::join_all;
-use lifecycle::bootstrap::ExistingCluster;
-use lifecycle::machine::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
-use member::fitness::Verdict;
+use lifecycle::{Action, Event, ExistingCluster, Observation, Offer, Part, Response, Storage, Survey};
+use member::Verdict;
 use mvcc::HashKv;
 use parking_lot::Mutex;
 use prost::Message;
@@ -26,7 +25,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Everything that the actions work on.
-pub struct Process {
+pub(crate) struct Process {
     pub prepared: Prepared,
     pub peers: Peers,
     pub storage: Arc<Mutex<Storage>>,
@@ -40,7 +39,7 @@ pub struct Process {
 impl Process {
     /// # Errors
     /// `--initial-cluster` cannot be resolved, or the disk fails.
-    pub async fn perform(&self, action: Action) -> Result<Event, RunError> {
+    pub(crate) async fn perform(&self, action: Action) -> Result<Event, RunError> {
         Ok(match action {
             Action::Start(_) | Action::Stop(_) | Action::Exit(_) => unreachable!("the driver carries out {action:?}"),
             Action::Contact(contact) => {
@@ -87,7 +86,10 @@ impl Process {
         self.member.as_ref().expect("the lifecycle has started the member")
     }
 
-    pub async fn with_storage<T: Send + 'static>(&self, work: impl FnOnce(&mut Storage) -> T + Send + 'static) -> T {
+    pub(crate) async fn with_storage<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Storage) -> T + Send + 'static,
+    ) -> T {
         let storage = self.storage.clone();
         let done = tokio::task::spawn_blocking(move || work(&mut storage.lock()));
         done.await.expect("a panic ends the process")
@@ -113,9 +115,12 @@ impl Process {
             member: node.member_id(),
             members: node.cluster().members(),
             leader: MemberId(progress.leader()),
-            is_current: progress.current_at().is_some_and(|at| node.now() < at + 2 * node.limits().election),
-            is_fit: progress.verdict() == Verdict::Fit,
-            snapshot_index: progress.recorded_snapshot(),
+            is_current: progress
+                .condition
+                .current_at()
+                .is_some_and(|at| node.now() < at + 2 * node.limits().election),
+            is_fit: progress.condition.verdict() == Verdict::Fit,
+            snapshot_index: progress.snapshots.recorded(),
             quarantine,
         }
     }
@@ -156,7 +161,7 @@ impl Process {
         Ok(())
     }
 
-    async fn ask(&self, cluster: &ExistingCluster, is_trial: bool) -> Result<Vec<member::cluster::Member>, String> {
+    async fn ask(&self, cluster: &ExistingCluster, is_trial: bool) -> Result<Vec<member::Member>, String> {
         let config = &self.prepared.config;
         let request = JoinRequest {
             name: config.name.clone(),

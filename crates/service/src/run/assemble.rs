@@ -4,23 +4,17 @@ use std::sync::Arc;
 
 use api::{MemberId, Term};
 use audit::Audit;
-use config::Config;
-use config::feature_gates::Feature;
-use config::startup::Prepared;
-use lifecycle::bootstrap::{self, FirstContact, OpenError, Unconfirmed};
-use lifecycle::repair::{Evidence, Files, Quarantine};
-use member::cluster::Cluster;
-use member::fitness;
-use member::replicate::Replicator;
+use config::{Config, Feature, Prepared};
+use lifecycle::{Evidence, FirstContact, OpenError, Quarantine, RepairFiles, Unconfirmed};
+use member::{Cluster, Replicator};
 use telemetry::log::{self, field};
-use world::DynDisk;
-use world::os::OsClock;
+use world::{DynDisk, OsClock};
 
 use super::RunError;
 use super::open::{Opened, succession_files, unix_time};
 use crate::auth::AuthConfig;
 use crate::node::Node;
-use crate::peers::Peers;
+use crate::peer_client::Peers;
 use crate::peers::first_contact::Gate;
 use crate::peers::healing::Healing;
 use crate::peers::removal::RemovalMonitor;
@@ -30,7 +24,7 @@ use crate::report::{self, changes};
 use crate::threads::{Machines, Queues, Settings};
 
 /// A member whose threads are ready to start.
-pub struct Assembled {
+pub(crate) struct Assembled {
     pub prepared: Prepared,
     pub node: Arc<Node>,
     pub transport: PeerTransport,
@@ -41,7 +35,7 @@ pub struct Assembled {
     pub machines: Machines,
     pub queues: Queues,
     pub settings: Settings,
-    pub files: Files,
+    pub files: RepairFiles,
     pub gate: Arc<Gate>,
     pub healing: Healing,
     pub unconfirmed: Unconfirmed,
@@ -51,7 +45,7 @@ pub struct Assembled {
 
 /// Builds the node and everything that its threads need. The transport connects to the members that are known before
 /// the Raft log is replayed.
-pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
+pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let Opened {
         prepared,
         disk,
@@ -119,7 +113,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     })
 }
 
-fn report_damage(node: &Node, files: &Files, quarantine: Option<Quarantine>) -> std::io::Result<()> {
+fn report_damage(node: &Node, files: &RepairFiles, quarantine: Option<Quarantine>) -> std::io::Result<()> {
     if let Some(reason) = node.backend().rebuilt_checksums().filter(|_| node.store().revision() > 1) {
         log::info(
             "computed the checksums from the database",
@@ -145,7 +139,7 @@ fn report_damage(node: &Node, files: &Files, quarantine: Option<Quarantine>) -> 
 
 /// Splits the result of bootstrap into the shared node and the state machines that the threads will own.
 fn build_node(
-    opened: bootstrap::Opened,
+    opened: lifecycle::Opened,
     config: &Config,
     clock: OsClock,
     peers: Peers,
@@ -168,10 +162,10 @@ fn build_node(
         let keeps_wal = !config.is_set("max-wals") && config.max_wals == member::limits::MAX_WALS as u64;
         replicator.enable_wal_catch_up(keeps_wal);
     }
-    replicator.enable_fitness(fitness::Settings {
+    replicator.enable_fitness(member::FitnessSettings {
         steps_aside: config.feature_gates.is_enabled(Feature::StepAside),
         priority: config.leader_priority as u32,
-        delays: fitness::Delays::DEFAULT,
+        delays: member::Delays::DEFAULT,
     });
     let response_budget = host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize;
     http2::set_response_budget(response_budget);

@@ -6,12 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use config::InitialCluster;
-use config::feature_gates::Feature;
-use config::startup::{Prepared, Refusal};
+use config::{Feature, InitialCluster, Prepared, Refusal};
 use http::{HeaderMap, HeaderValue};
-use lifecycle::bootstrap::OpenError;
-use lifecycle::machine::{Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash};
+use lifecycle::{Action, End, Entry, Event, Level, Lifecycle, OpenError, Phase, Settings, Status, Storage, token_hash};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};
@@ -27,13 +24,13 @@ use crate::peer_client::healing::APPLICANT;
 use crate::peer_client::secret::SECRET_HASH;
 
 /// How one call of [`Driver::run`] has ended.
-pub enum Ended {
+pub(crate) enum Ended {
     /// The member has stopped, and its tasks must end with their runtime before the next call.
     Member,
     Process,
 }
 
-pub struct Driver<'a> {
+pub(crate) struct Driver<'a> {
     lifecycle: Lifecycle,
     process: Process,
     /// Bound once, so that no port closes during a repair. `None` once the process is ending.
@@ -51,7 +48,7 @@ pub struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    pub fn new(prepared: &Prepared, sockets: Sockets, is_healing: &'a AtomicBool) -> Driver<'a> {
+    pub(crate) fn new(prepared: &Prepared, sockets: Sockets, is_healing: &'a AtomicBool) -> Driver<'a> {
         let config = &prepared.config;
         let mut member_config = open::member_config(prepared, None);
         // A repair may need these addresses, although a member with a WAL ignores the flag.
@@ -94,7 +91,7 @@ impl<'a> Driver<'a> {
 
     /// # Errors
     /// The member cannot start.
-    pub async fn run(
+    pub(crate) async fn run(
         &mut self,
         mut stop: Pin<&mut impl Future<Output = ()>>,
         report: &mut impl FnMut(Stage),
@@ -251,13 +248,13 @@ impl<'a> Driver<'a> {
     }
 
     /// What the operator can do about this error of [`Driver::run`], if it shows damaged data.
-    pub fn advice(&self, error: &RunError) -> Option<String> {
+    pub(crate) fn advice(&self, error: &RunError) -> Option<String> {
         let is_damage = matches!(error, RunError::Open(error) if error.evidence().is_some());
         self.advice.clone().filter(|_| is_damage)
     }
 
     /// Stops a member that is still running, and closes the ports.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         (self.process.member, self.process.waiting, self.sockets) = (None, None, None);
     }
 }
@@ -275,7 +272,7 @@ fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<S
     let (phase, config) = (lifecycle.phase(), &process.prepared.config);
     let mut heals = matches!(phase, Phase::Joining | Phase::Repairing);
     if let Some(RunningMember { node, .. }) = &process.member {
-        node.progress().hold_snapshots(lifecycle.holds_snapshots());
+        node.progress().snapshots.hold(lifecycle.holds_snapshots());
         node.set_phase(phase, lifecycle.reason());
         heals |= node.condition().is_quarantined();
     }

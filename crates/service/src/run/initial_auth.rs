@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::pb::{authpb, etcdserverpb as pb};
 use api::{Error, Status};
 use config::Config;
-use member::propose::Body;
+use member::Body;
 use serde::Deserialize;
 use telemetry::log::{self, error_field};
 
@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_PASSWORD_BYTES: usize = 72;
 
 #[derive(Clone)]
-pub struct InitialAuth {
+pub(crate) struct InitialAuth {
     /// `None` if root logs in by certificate.
     password: Option<String>,
     clients: Vec<Client>,
@@ -73,7 +73,7 @@ impl Client {
 
 impl InitialAuth {
     /// `None` without the flag.
-    pub fn read(config: &Config) -> Result<Option<InitialAuth>, String> {
+    pub(crate) fn read(config: &Config) -> Result<Option<InitialAuth>, String> {
         if config.bootstrap_auth_dir.is_empty() {
             return Ok(None);
         }
@@ -103,7 +103,7 @@ impl InitialAuth {
     }
 
     /// Returns once authentication is on. The member must have caught up.
-    pub async fn enforce(&self, node: &Node) {
+    pub(crate) async fn enforce(&self, node: &Node) {
         while !node.auth().is_enabled() {
             match self.enable(node).await {
                 Ok(()) => log::info("enabled authentication, because it was off and --bootstrap-auth-dir is set", &[]),

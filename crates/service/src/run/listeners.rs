@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
-use config::Config;
-use config::startup::Prepared;
+use config::{Config, Prepared};
 use gateway::{Access, Http, Options};
-use net::accept::{Admission, ConnectionLimiter};
-use net::tls::ServerTls;
+use net::{Admission, ConnectionLimiter, ServerTls};
 use telemetry::log::{self, field};
 use tokio::sync::watch;
 
@@ -17,10 +15,10 @@ use super::open::Listeners;
 use crate::grpc::Services;
 use crate::node::Node;
 use crate::report::MemberEndpoints;
-use gateway::workers::{ListenerConfig, Workers};
+use gateway::{ListenerConfig, Workers};
 
 /// The connection threads, and the settings of the listeners that feed them.
-pub struct ClientListeners {
+pub(crate) struct ClientListeners {
     workers: Workers<Services>,
     limiter: ConnectionLimiter,
     tls: Option<Arc<ServerTls>>,
@@ -35,11 +33,14 @@ pub struct ClientListeners {
 }
 
 impl ClientListeners {
-    pub fn new(node: &Arc<Node>, prepared: &Prepared, limiter: ConnectionLimiter) -> Result<ClientListeners, RunError> {
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        prepared: &Prepared,
+        limiter: ConnectionLimiter,
+    ) -> Result<ClientListeners, RunError> {
         let config = &prepared.config;
         let cores = host::workers();
-        let workers =
-            Workers::start_with(cores, node.leaving(), || drop(tokio::spawn(crate::queues::deliver_wakeups())))?;
+        let workers = Workers::start(cores, node.leaving(), || drop(tokio::spawn(crate::queues::deliver_wakeups())))?;
         for runtime in workers.runtimes() {
             node.metrics().watch_runtime(runtime.clone());
         }
@@ -72,7 +73,7 @@ impl ClientListeners {
     }
 
     /// Starts the `--listen-metrics-urls` listeners, which serve only metrics and health.
-    pub fn serve_metrics(&self, listeners: Listeners) {
+    pub(crate) fn serve_metrics(&self, listeners: Listeners) {
         let limiter = ConnectionLimiter::evicting(host::FILES_FOR_METRICS);
         for (url, listener) in listeners {
             log::info("serving metrics", &[field("address", url.to_string())]);
@@ -89,7 +90,7 @@ impl ClientListeners {
 
     /// Starts the client listeners, which respond only to the doctor until [`ClientListeners::serve_clients`]. Those in
     /// `http` (`--listen-client-http-urls`) do not serve gRPC.
-    pub fn accept_clients(&mut self, grpc: Listeners, http: Listeners) {
+    pub(crate) fn accept_clients(&mut self, grpc: Listeners, http: Listeners) {
         let workers = self.workers.clone().starting(self.is_serving.subscribe());
         for (url, listener) in grpc {
             let listener_config = self.config_for(&self.client_urls, &url);
@@ -106,7 +107,7 @@ impl ClientListeners {
         }
     }
 
-    pub fn serve_clients(&self) {
+    pub(crate) fn serve_clients(&self) {
         for url in &self.grpc_urls {
             let (line, traffic) = if url.is_secure() {
                 ("serving client traffic securely", "grpc+https")
@@ -131,7 +132,7 @@ impl ClientListeners {
     }
 
     /// Waits until all connections have closed, for at most `timeout`.
-    pub async fn drained(&self, timeout: Duration) {
+    pub(crate) async fn drained(&self, timeout: Duration) {
         self.workers.drained(timeout).await;
     }
 }

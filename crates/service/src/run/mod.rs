@@ -1,4 +1,4 @@
-//! Runs a member from its start to its end. `driver` follows the decisions of `lifecycle::machine`.
+//! Runs a member from its start to its end. `driver` follows the decisions of [`lifecycle::Lifecycle`].
 
 mod actions;
 mod assemble;
@@ -7,7 +7,6 @@ mod initial_auth;
 mod listeners;
 mod open;
 mod running;
-pub mod supervised;
 mod waiting;
 
 use std::io;
@@ -15,12 +14,9 @@ use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use config::Config;
-use config::discovery::DiscoveryError;
-use config::startup::{Prepared, Refusal};
-use lifecycle::bootstrap::OpenError;
-use net::dialler::Dialler;
-use net::tls::{TlsSettings, Trust};
+use config::{Config, DiscoveryError, Prepared, Refusal};
+use lifecycle::OpenError;
+use net::{Dialler, TlsSettings, Trust};
 use telemetry::log;
 
 use crate::peer_client::{Peers, failed_start};
@@ -59,7 +55,7 @@ pub enum RunError {
     System(#[from] io::Error),
 }
 
-/// The stages of a member's lifecycle, as reported by [`run_until`].
+/// The stages of a member's lifecycle, as reported by [`run_member`].
 #[derive(Debug)]
 pub enum Stage {
     /// All its addresses are bound.
@@ -71,13 +67,31 @@ pub enum Stage {
 }
 
 /// Runs a member on this thread until `stop` completes. Its other threads may still be exiting when this returns. After a
-/// repair, it reports `Ready` again.
-pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, report: impl FnMut(Stage)) {
-    supervised::run_supervised(prepared, stop, &AtomicBool::new(false), report);
+/// repair, it reports `Ready` again. It sets `is_healing` once the member has to repair itself or to join, so that a
+/// supervisor can allow more time for the start.
+pub fn run_member(
+    prepared: &Prepared,
+    stop: impl Future<Output = ()>,
+    is_healing: &AtomicBool,
+    mut report: impl FnMut(Stage),
+) {
+    let mut advice = None;
+    let mut result = run_with_restarts(prepared, stop, is_healing, &mut report, &mut advice);
+    if let Err(error) = &mut result {
+        let reason = failed_start::with_advice(error.to_string(), advice.as_deref());
+        match (error, advice) {
+            (RunError::Open(OpenError::Lost(_, text)), Some(advice)) => *text += &format!(". Next step: {advice}"),
+            // The other errors are etcd's, and must stay the last line of the log.
+            (_, Some(advice)) => log::error("this member's data is damaged", &[log::field("advice", advice)]),
+            (_, None) => {}
+        }
+        announce(&prepared.config, Peers::of(prepared), reason);
+    }
+    report(Stage::Stopped(result));
 }
 
 /// If it fails because of damaged data, it sets `advice`.
-fn run_members(
+fn run_with_restarts(
     prepared: &Prepared,
     stop: impl Future<Output = ()>,
     is_healing: &AtomicBool,

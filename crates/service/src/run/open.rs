@@ -4,31 +4,28 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
-use config::feature_gates::Feature;
-use config::startup::Prepared;
-use config::{Config, InitialCluster, discovery};
-use lifecycle::bootstrap::{self, ExistingCluster, Note, OpenError, Unconfirmed};
-use lifecycle::machine::{Entry, Event, corruption_to_salvage};
-use lifecycle::repair::{Files, Quarantine};
-use lifecycle::succession;
-use net::accept::{ConnectionLimiter, Listener};
+use config::{Config, Feature, InitialCluster, Prepared};
+use lifecycle::{
+    Entry, Event, ExistingCluster, Note, OpenError, Quarantine, RepairFiles, Unconfirmed, corruption_to_salvage,
+};
+use net::{ConnectionLimiter, Listener};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 use telemetry::log::{self, field};
-use world::os::{OsClock, OsDisk};
-use world::{Clock, DynDisk};
+use world::{Clock, DynDisk, OsClock, OsDisk};
 
 use super::RunError;
 use crate::background::corruption;
-use crate::peers::{Peers, join, preflight};
+use crate::peer_client::Peers;
+use crate::peers::{join, preflight};
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bound listeners, each with its URL.
-pub type Listeners = Vec<(Url, Listener)>;
+pub(crate) type Listeners = Vec<(Url, Listener)>;
 
 /// All sockets of a member. Connections wait in the listen backlog until the member begins to accept them.
-pub struct Sockets {
+pub(crate) struct Sockets {
     pub peers: Listeners,
     pub clients: Listeners,
     /// `--listen-client-http-urls`, which do not serve gRPC.
@@ -37,7 +34,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    pub fn open(config: &Config) -> Result<Sockets, RunError> {
+    pub(crate) fn open(config: &Config) -> Result<Sockets, RunError> {
         Ok(Sockets {
             peers: bind_all(&config.listen_peer_urls, config)?,
             clients: bind_all(&config.listen_client_urls, config)?,
@@ -47,7 +44,7 @@ impl Sockets {
     }
 
     /// Handles for one member, whose end leaves the sockets open.
-    pub fn try_clone(&self) -> std::io::Result<Sockets> {
+    pub(crate) fn try_clone(&self) -> std::io::Result<Sockets> {
         let clone = |listeners: &Listeners| -> std::io::Result<Listeners> {
             listeners
                 .iter()
@@ -63,11 +60,11 @@ impl Sockets {
     }
 }
 
-pub fn unix_time() -> Duration {
+pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-pub fn disk(config: &Config) -> DynDisk {
+pub(crate) fn disk(config: &Config) -> DynDisk {
     let disk = if config.unsafe_no_fsync {
         OsDisk::without_sync()
     } else {
@@ -94,7 +91,7 @@ fn bind_all(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
 }
 
 /// Logs the sizing for this host, and derives the connection limit from the file descriptor limit.
-pub fn connection_limiter() -> Result<ConnectionLimiter, RunError> {
+pub(crate) fn connection_limiter() -> Result<ConnectionLimiter, RunError> {
     log::info(
         "sized for this host",
         &[
@@ -108,14 +105,14 @@ pub fn connection_limiter() -> Result<ConnectionLimiter, RunError> {
 }
 
 /// A member whose data directory is open.
-pub struct Opened {
+pub(crate) struct Opened {
     /// Includes the initial cluster from discovery, if that is configured.
     pub prepared: Prepared,
     pub disk: DynDisk,
     pub clock: OsClock,
     pub peers: Peers,
-    pub member: bootstrap::Opened,
-    pub files: Files,
+    pub member: lifecycle::Opened,
+    pub files: RepairFiles,
     pub quarantine: Option<Quarantine>,
     pub unconfirmed: Unconfirmed,
     /// The previous process is known not to have stopped cleanly.
@@ -124,8 +121,8 @@ pub struct Opened {
 
 /// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
 /// corruption check if it is enabled. The inner error is a result after which the lifecycle must act first.
-pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Result<Opened, Event>, RunError> {
-    let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
+pub(crate) async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Result<Opened, Event>, RunError> {
+    let prepared = config::discover(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
     let (clock, disk, peers) = (OsClock::default(), disk(config), peers.clone());
     // A shadow forms no cluster anyway, and a discovery token forms only one.
@@ -154,7 +151,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
         checked.map_err(RunError::Peers)?;
     }
     match &entry {
-        Entry::Stored if surveys_peers && !config.force_new_cluster && bootstrap::is_empty(&disk, &member_config)? => {
+        Entry::Stored if surveys_peers && !config.force_new_cluster && lifecycle::is_empty(&disk, &member_config)? => {
             return Ok(Err(Event::Empty));
         }
         Entry::Join(cluster) => {
@@ -164,10 +161,10 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
         _ => {}
     }
     entry.clone().configure(&mut member_config);
-    let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
+    let had_record = lifecycle::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
     log_notes(&member.notes);
-    if let Some(detail) = lifecycle::bootstrap::assessment::rollback_warning(&disk, &member_config, &member)? {
+    if let Some(detail) = lifecycle::rollback_warning(&disk, &member_config, &member)? {
         log::warn(
             "possible data loss: this member's files were rolled back",
             &[field("detail", detail)],
@@ -180,10 +177,10 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
     if let Some(detail) = corruption_to_salvage(&entry, &member, &files) {
         return Ok(Err(Event::Corrupt(detail)));
     }
-    let quarantine = bootstrap::repair::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
+    let quarantine = lifecycle::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
     let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
     let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
-    lifecycle::bootstrap::default_member::check_not_default_member(&member_config, &member, lists_others || discovers)?;
+    lifecycle::check_not_default_member(&member_config, &member, lists_others || discovers)?;
     // Valid checksums show that Quorate was the last to write. Its process may have stopped while this one waited.
     let is_unclean = member.backend.rebuilt_checksums().is_none()
         && member.initial_peers.is_empty()
@@ -211,7 +208,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
 }
 
 /// The member could otherwise serve until it needs a new file, such as the next WAL segment. The wording is etcd's.
-fn check_writable(config: &bootstrap::Config) -> Result<(), OpenError> {
+fn check_writable(config: &lifecycle::Config) -> Result<(), OpenError> {
     for (kind, dir) in [
         ("WAL", config.wal_dir()),
         ("member", config.member_dir()),
@@ -248,9 +245,9 @@ fn log_notes(notes: &[Note]) {
 }
 
 /// With an absolute path, because an operator runs the commands that name these files in another directory.
-pub fn succession_files(disk: &DynDisk, config: &Config) -> succession::Files {
+pub(crate) fn succession_files(disk: &DynDisk, config: &Config) -> lifecycle::LineageFiles {
     let member_dir = config.data_dir_path().join("member");
-    succession::Files::new(disk, &std::path::absolute(&member_dir).unwrap_or(member_dir))
+    lifecycle::LineageFiles::new(disk, &std::path::absolute(&member_dir).unwrap_or(member_dir))
 }
 
 /// Long enough for the other members to elect a new leader if they have just lost this one.
@@ -275,21 +272,21 @@ fn check_added_as_learner(config: &Config, cluster: &ExistingCluster) -> Result<
 async fn open_directory(
     disk: &DynDisk,
     prepared: &Prepared,
-    config: &mut bootstrap::Config,
+    config: &mut lifecycle::Config,
     clock: &OsClock,
     peers: &Peers,
-) -> Result<bootstrap::Opened, RunError> {
+) -> Result<lifecycle::Opened, RunError> {
     const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
     const LOCK_WARNING_DELAY: Duration = Duration::from_secs(1);
     let unix_ms = unix_time().as_millis() as u64;
     let mut warned = false;
     loop {
-        match lifecycle::bootstrap::unsynced::open_keeping_cache(disk, config, clock.now(), unix_ms) {
+        match lifecycle::open_keeping_cache(disk, config, clock.now(), unix_ms) {
             Err(OpenError::DatabaseLocked(path)) => {
                 if !warned && clock.now() > LOCK_WARNING_DELAY {
                     warned = true;
-                    let holder = world::os::holder(&path).unwrap_or_default();
+                    let holder = world::lock_holder(&path).unwrap_or_default();
                     log::warn(
                         "db file is flocked by another process, or taking too long",
                         &[field("path", path.display().to_string()), field("holder", holder)],
@@ -321,17 +318,17 @@ async fn open_directory(
 }
 
 /// Each member's name with each of its peer URLs.
-pub fn pairs(cluster: &InitialCluster) -> Vec<(String, String)> {
+pub(crate) fn pairs(cluster: &InitialCluster) -> Vec<(String, String)> {
     let members = cluster.members().iter();
     members
         .flat_map(|(name, urls)| urls.iter().map(|url| (name.clone(), url.to_string())))
         .collect()
 }
 
-pub fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> bootstrap::Config {
+pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> lifecycle::Config {
     let config = &prepared.config;
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
-    bootstrap::Config {
+    lifecycle::Config {
         name: config.name.clone(),
         data_dir: config.data_dir_path(),
         wal_dir: (!config.wal_dir.is_empty()).then(|| config.wal_dir_path()),
@@ -353,7 +350,7 @@ pub fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> 
         election_ticks: config.election_ticks() as u32,
         pre_vote: config.pre_vote,
         catch_up_entries: config.catchup_entries(),
-        raft_log: bootstrap::RaftLog(Arc::new(log::RaftLines)),
+        raft_log: lifecycle::RaftLog(Arc::new(log::RaftLines)),
         snapshot_count: config.entries_per_snapshot(),
         snapshot_bytes: host::memory_budget(member::limits::SNAPSHOT_BYTES),
         large_database_bytes: match config.feature_gates.is_enabled(Feature::FastStartup) {

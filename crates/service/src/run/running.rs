@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::Url;
-use config::Config;
-use config::startup::Prepared;
+use config::{Config, Prepared};
 use crossbeam_channel::Sender;
-use lifecycle::bootstrap::Unconfirmed;
-use lifecycle::repair::Files;
-use member::propose::Body;
-use net::accept::ConnectionLimiter;
+use lifecycle::{RepairFiles, Unconfirmed};
+use member::Body;
+use net::ConnectionLimiter;
 use telemetry::log::{self, field};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -45,19 +43,19 @@ const REMOVED_GRACE: Duration = Duration::from_secs(1);
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a running member reports of its own accord.
-pub enum Notice {
+pub(crate) enum Notice {
     /// It has applied its published name and client URLs, and so all entries before them.
     Ready,
     Removed,
 }
 
 /// A member whose threads run.
-pub struct RunningMember {
+pub(crate) struct RunningMember {
     prepared: Prepared,
     pub node: Arc<Node>,
     /// `None` only while the member starts.
     listeners: Option<ClientListeners>,
-    files: Files,
+    files: RepairFiles,
     settings: Settings,
     threads: Threads,
     backup: Option<Backup>,
@@ -72,7 +70,7 @@ pub struct RunningMember {
 impl RunningMember {
     /// Starts the peer listeners, checks for a duplicate of this member, and then starts the threads and the other
     /// listeners.
-    pub async fn start(
+    pub(crate) async fn start(
         assembled: Assembled,
         sockets: Sockets,
         limiter: ConnectionLimiter,
@@ -131,7 +129,7 @@ impl RunningMember {
             preflight::warn_if_flags_differ(&local, &config.name, &advertised);
         }
         let threads = threads::start(node.clone(), machines, queues, settings.clone());
-        tokio::spawn(removal::watch_with(succession.clone(), removal, node.clone(), incarnation));
+        tokio::spawn(removal::watch(succession.clone(), removal, node.clone(), incarnation));
         background::start(&node, &prepared, &files);
         let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
         let mut member = RunningMember {
@@ -159,7 +157,7 @@ impl RunningMember {
     }
 
     /// Call it once.
-    pub fn notices(&self, auth: Option<InitialAuth>) -> mpsc::UnboundedReceiver<Notice> {
+    pub(crate) fn notices(&self, auth: Option<InitialAuth>) -> mpsc::UnboundedReceiver<Notice> {
         let (sender, notices) = mpsc::unbounded_channel();
         let (node, removal) = (self.node.clone(), sender.clone());
         tokio::spawn(async move {
@@ -180,31 +178,31 @@ impl RunningMember {
         notices
     }
 
-    /// See [`lifecycle::machine::Action::Confirm`].
-    pub fn confirm(&self) -> std::io::Result<()> {
+    /// See [`lifecycle::Action::Confirm`].
+    pub(crate) fn confirm(&self) -> std::io::Result<()> {
         self.unconfirmed.remove()?;
         self.gate.open(&self.node);
         Ok(())
     }
 
-    pub fn serve_clients(&self) {
+    pub(crate) fn serve_clients(&self) {
         self.listeners.iter().for_each(ClientListeners::serve_clients);
     }
 
-    /// See [`lifecycle::machine::Action::Checkpoint`]. On success, the WAL is no reason for a quarantine any more.
-    pub async fn checkpoint(&self) -> Result<(), String> {
+    /// See [`lifecycle::Action::Checkpoint`]. On success, the WAL is no reason for a quarantine any more.
+    pub(crate) async fn checkpoint(&self) -> Result<(), String> {
         let node = &self.node;
         let snapshot = async {
             let (sender, first_index) = oneshot::channel();
             node.log().send(LogCommand::StartSegment(sender));
             // The WAL keeps the previous segment for a snapshot at the very first index of one.
             let index = first_index.await.map_err(|_| "the member is stopping")? + 1;
-            node.progress().want_snapshot(index);
+            node.progress().snapshots.want(index);
             while node.progress().applied().0 < index {
                 // Listing the alarms changes nothing, and takes an entry.
                 node.propose(Body::Alarm, &[]).await.map_err(|status| status.message.into_owned())?;
             }
-            while node.progress().recorded_snapshot() < index {
+            while node.progress().snapshots.recorded() < index {
                 tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
             }
             Ok::<(), String>(())
@@ -217,7 +215,7 @@ impl RunningMember {
             let Settings { disk, wal_dir, .. } = &settings;
             let held = settings.backup.as_ref().map_or(0, |hold| hold.segments(disk, wal_dir));
             let keep = if settings.max_wals == 0 { 0 } else { held.max(1) };
-            lifecycle::machine::drop_obsolete_segments(disk, wal_dir, keep)?;
+            lifecycle::drop_obsolete_segments(disk, wal_dir, keep)?;
             files.quarantine().map_err(|error| error.to_string())
         };
         let recorded = tokio::task::spawn_blocking(purge).await.map_err(|error| error.to_string())??;
@@ -228,7 +226,7 @@ impl RunningMember {
 
     /// Sends clients to other members immediately, but keeps running for [`REMOVED_GRACE`]. Peers may still need its
     /// last messages, and it may still learn the results of its in-flight proposals.
-    pub async fn drain_after_removal(&self) {
+    pub(crate) async fn drain_after_removal(&self) {
         log::warn(
             "this member was removed from the cluster: stopping. To rejoin, add it again (etcdctl member add) and \
              start it with a new, empty data directory. Keep the old directory until you are sure that the other \
@@ -241,7 +239,7 @@ impl RunningMember {
     }
 
     /// Drains the client connections, flushes the traces, and stops the threads.
-    pub async fn shut_down(mut self) {
+    pub(crate) async fn shut_down(mut self) {
         self.node.begin_leaving();
         if let Some(listeners) = &self.listeners {
             listeners.drained(DRAIN_TIMEOUT).await;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use config::startup::Prepared;
+use config::Prepared;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
-use lifecycle::machine::{Phase, Status};
-use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener};
+use lifecycle::{Phase, Status};
+use net::{Admission, ConnectionLimiter, Incoming, Listener};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
@@ -31,7 +31,7 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What the process shows of itself.
 #[derive(Clone, Default)]
-pub struct Shown {
+pub(crate) struct Shown {
     pub phase: Phase,
     pub status: Status,
     /// For the responses on the peer port.
@@ -73,14 +73,18 @@ struct Port {
 }
 
 /// Serves until it is dropped.
-pub struct Waiting {
+pub(crate) struct Waiting {
     stop: watch::Sender<bool>,
     stopped: crossbeam_channel::Receiver<()>,
     callers: Arc<Callers>,
 }
 
 impl Waiting {
-    pub fn start(sockets: &Sockets, prepared: &Prepared, shown: &watch::Receiver<Shown>) -> std::io::Result<Waiting> {
+    pub(crate) fn start(
+        sockets: &Sockets,
+        prepared: &Prepared,
+        shown: &watch::Receiver<Shown>,
+    ) -> std::io::Result<Waiting> {
         let (stop, callers) = (watch::Sender::new(false), Arc::new(Callers::default()));
         let (open, mut closed) = mpsc::channel(1);
         let mut ports = Vec::new();
@@ -120,7 +124,7 @@ impl Waiting {
             let _ = tokio::time::timeout(STOP_TIMEOUT, closed.recv()).await;
         };
         let (running, stopped) = crossbeam_channel::bounded(0);
-        host::threads::spawn("waiting", move || {
+        host::spawn_thread("waiting", move || {
             runtime.block_on(serving);
             // A lookup for a peer's certificate may still be running.
             runtime.shutdown_background();
@@ -130,7 +134,7 @@ impl Waiting {
     }
 
     /// The peer URLs of the members that have recently tried to connect.
-    pub fn callers(&self) -> Vec<String> {
+    pub(crate) fn callers(&self) -> Vec<String> {
         let mut callers = self.callers.0.lock();
         callers.retain(|_, at| at.elapsed() < CALLER_MEMORY);
         callers.keys().cloned().collect()
@@ -158,12 +162,12 @@ async fn listen(listener: Listener, port: Arc<Port>, clients: ConnectionLimiter,
     };
     let stopping = stop.clone();
     let dispatch = move |incoming| drop(tokio::spawn(serve(incoming, port.clone(), stop.clone())));
-    accept::accept(listener, limiter, stopping, dispatch).await;
+    net::accept(listener, limiter, stopping, dispatch).await;
 }
 
 async fn serve(mut incoming: Incoming, port: Arc<Port>, mut stop: watch::Receiver<bool>) {
     if port.kind == Kind::Client {
-        if !gateway::starting::hold(&mut incoming, stop.clone()).await {
+        if !gateway::hold_connection(&mut incoming, stop.clone()).await {
             return;
         }
         if *stop.borrow() {
@@ -176,15 +180,16 @@ async fn serve(mut incoming: Incoming, port: Arc<Port>, mut stop: watch::Receive
     let _slot = connection.place;
     // The client's own error says as much as a log line would.
     let _ =
-        peer::serve::serve_one_request(connection.stream, REQUEST_TIMEOUT, |uri, headers| respond(&port, uri, headers))
-            .await;
+        peer::serve_one_request(connection.stream, REQUEST_TIMEOUT, |uri, headers| respond(&port, uri, headers)).await;
 }
 
 fn respond(port: &Port, uri: &Uri, request: &HeaderMap) -> Response<Bytes> {
     let shown = port.shown.borrow();
     let is_serializable = uri.query().unwrap_or_default().split('&').any(|pair| pair == "serializable=true");
     let (code, body) = match uri.path() {
-        STATUS_PATH if port.kind == Kind::Peer => (StatusCode::OK, status::encode(shown.status.clone(), Bytes::new())),
+        STATUS_PATH if port.kind == Kind::Peer => {
+            (StatusCode::OK, status::encode_status(shown.status.clone(), Bytes::new()))
+        }
         // Liveness probes. A restart would only make the work begin again.
         "/livez" | "/livez/serializable_read" => (StatusCode::OK, "ok\n".into()),
         "/health" if is_serializable => (StatusCode::OK, r#"{"health":"true","reason":""}"#.into()),

@@ -1,4 +1,4 @@
-//! Drives the applier: runs `member::driver::ApplyStage` and its effects, which respond to callers and notify watchers.
+//! Drives the applier: runs `member::ApplyStage` and its effects, which respond to callers and notify watchers.
 //! It runs on the `apply` thread, or for a few short entries inline on the WAL or peer thread that committed them.
 
 use std::sync::Arc;
@@ -7,14 +7,10 @@ use std::time::Instant;
 use api::MemberId;
 use api::pb::raftpb::Snapshot;
 use crossbeam_channel::Sender;
-use member::apply::short::is_short_and_warm;
-use member::apply::{Applier, ApplyError, ApplyOutcome};
-use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
-use member::duties::Duties;
-use member::maintenance::pacing::{self, PACED_BYTES};
-use member::replicate::{Committed, Input, Proposal};
-use member::request::{self, Request};
-use member::snapshot::Incoming;
+use member::{
+    Applier, ApplyCommand, ApplyEffect, ApplyError, ApplyOutcome, ApplyStage, Committed, Duties, Incoming, Input,
+    PACED_BYTES, Proposal, Request, is_short_and_warm,
+};
 use telemetry::log::{self, field};
 use tokio::sync::{oneshot, watch};
 use world::cold;
@@ -66,7 +62,7 @@ pub(crate) fn step_and_apply_inline(node: &Node, step: impl FnOnce()) {
 
 /// Whether one of the member's own proposals is a lease expiry. The member revokes leases for no other reason.
 fn is_expiry(proposal: &Proposal) -> bool {
-    request::decode(proposal.data.clone()).is_ok_and(|entry| matches!(entry.request, Request::LeaseRevoke(_)))
+    member::decode_request(proposal.data.clone()).is_ok_and(|entry| matches!(entry.request, Request::LeaseRevoke(_)))
 }
 
 pub(super) struct ApplyMachine {
@@ -111,7 +107,7 @@ impl Machine for ApplyMachine {
             match command {
                 ApplyCommand::Install(snapshot) => self.install(snapshot),
                 ApplyCommand::Entries(entries) if is_large(&entries) && self.outputs.node.is_near_quota() => {
-                    let applied = pacing::parts(entries).into_iter().try_for_each(|part| {
+                    let applied = member::paced_parts(entries).into_iter().try_for_each(|part| {
                         self.outputs.wait_for_committer();
                         self.run(ApplyCommand::Entries(part))
                     });
@@ -170,7 +166,7 @@ impl ApplyMachine {
     fn install(&mut self, snapshot: Snapshot) {
         let (node, incoming, started) = (self.outputs.node.clone(), Incoming::new(snapshot.clone()), Instant::now());
         let fields = [
-            field("current-snapshot-index", node.progress().snapshot_index()),
+            field("current-snapshot-index", node.progress().snapshots.index()),
             field("current-applied-index", node.progress().applied().0),
             field("incoming-leader-snapshot-index", incoming.index().0),
             field("incoming-leader-snapshot-term", incoming.term().0),

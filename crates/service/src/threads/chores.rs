@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use member::limits::PURGE_INTERVAL;
-use member::replicate::wal_surveyor::segments_from;
+use member::segments_from;
 use telemetry::log::{self, field};
 
 use super::Settings;
@@ -56,7 +56,7 @@ impl Purge {
         } else {
             segment_count(settings).saturating_sub(1)
         };
-        let purged = member::snapshot::purge(
+        let purged = member::purge_old_files(
             &settings.disk,
             &settings.wal_dir,
             &settings.snap_dir,

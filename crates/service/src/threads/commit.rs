@@ -13,14 +13,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::pb::raftpb::Message;
-use backend::checksums::RewritePolicy;
+use backend::RewritePolicy;
 use compat::sizes;
 use crossbeam_channel::{Receiver, after, never, select};
-use member::maintenance::budget::Urgency;
-use member::maintenance::commits::CommitPacer;
-use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
-use member::replicate::Input;
-use member::snapshot::{DiskSnapshot, Outgoing};
+use member::{AutoDefrag, CommitPacer, DiskSnapshot, Input, MIN_FREE_BYTES, Outgoing, Urgency};
 use telemetry::log::{self, Field, display, field};
 use tokio::sync::oneshot;
 

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use member::maintenance::defrag::{STEP_PAGES, Step, Trigger};
+use member::{DefragStep, DefragTrigger, STEP_PAGES};
 use telemetry::log::{self, field};
 
 use super::commit::{CommitThread, Inbox, db_sizes};
@@ -19,7 +19,7 @@ impl CommitThread {
         let Some(mut defrag) = self.auto_defrag.take_if(|defrag| defrag.due_at() <= now) else {
             return ControlFlow::Continue(());
         };
-        let trigger = Trigger::of(self.node.state());
+        let trigger = DefragTrigger::of(self.node.state());
         let mut step = match defrag.reconsider(now, trigger, self.node.backend().size()) {
             Some(finished) => {
                 self.committer.end_reclaim();
@@ -29,12 +29,12 @@ impl CommitThread {
         };
         loop {
             step = match step {
-                Step::Measure => {
+                DefragStep::Measure => {
                     // Pages are free only once their deletion is committed.
                     self.commit();
                     defrag.measured(self.node.backend().size(), self.committer.free_bytes())
                 }
-                Step::Reclaim => {
+                DefragStep::Reclaim => {
                     let urgency = self.node.urgency_of_space();
                     self.load_next_step(inbox, STEP_PAGES, urgency)?;
                     let started = Instant::now();
@@ -45,13 +45,13 @@ impl CommitThread {
                     defrag.pause_until(self.node.now() + self.node.pause_after(started.elapsed(), urgency));
                     next
                 }
-                Step::Finished { freed_bytes, took } if freed_bytes > 0 => {
+                DefragStep::Finished { freed_bytes, took } if freed_bytes > 0 => {
                     self.committer.reserve(defrag.reserve(self.node.backend().size()));
                     let summary = [field("freed-bytes", freed_bytes), field("took", took)];
                     let fields = [&summary[..], &db_sizes(&self.node)[..]].concat();
                     break log::info("finished automatic defragmentation", &fields);
                 }
-                Step::Finished { .. } | Step::Idle => break,
+                DefragStep::Finished { .. } | DefragStep::Idle => break,
             };
         }
         self.auto_defrag = Some(defrag);

@@ -12,8 +12,7 @@ use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
 use crossbeam_channel::Sender;
-use member::replicate::{Input, LogAck, LogBatch};
-use member::snapshot::Incoming;
+use member::{Incoming, Input, LogAck, LogBatch};
 use recorder::Stage;
 use world::DynDisk;
 
@@ -75,7 +74,7 @@ impl Machine for LogMachine {
                 LogCommand::RecordSnapshot(record) => {
                     self.write(&mut wal);
                     record_snapshot(&mut wal, &record);
-                    self.node.progress().note_snapshot_recorded(record.index());
+                    self.node.progress().snapshots.note_recorded(record.index());
                 }
                 LogCommand::Prepared(prepared) => wal.prepared(prepared),
                 LogCommand::Probe(reached) => {

@@ -23,13 +23,11 @@ use std::time::Duration;
 
 use api::MemberId;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
-use lifecycle::bootstrap::CleanStop;
-use member::apply::{Applier, ApplyOutcome};
-use member::driver::{ApplyCommand, DUTY_INTERVAL};
-use member::duties::Duties;
-use member::maintenance::commits::CommitPacer;
-use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
-use member::replicate::{Effects, Input, Replicator};
+use lifecycle::CleanStop;
+use member::{
+    Applier, ApplyCommand, ApplyOutcome, AutoDefrag, CommitPacer, DUTY_INTERVAL, Duties, Effects, Input,
+    MIN_FREE_BYTES, Replicator,
+};
 use telemetry::log::field;
 use world::DynDisk;
 
@@ -46,13 +44,13 @@ use crate::queues::{Combiner, LogCommand, Machine, Tick, Wakeups, spawn};
 use crate::report::applied::ApplyReporter;
 
 pub(crate) use self::apply::step_and_apply_inline;
-pub use crate::queues::{Client, CommitCommand, Pool, Pools, Queues, RaftCommand, deliver_wakeups, pool};
+pub(crate) use crate::queues::{CommitCommand, Queues, RaftCommand};
 
 /// How long a shutdown waits for each of the WAL, the applier and the database.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state machines from bootstrap. Each moves to its own thread.
-pub struct Machines {
+pub(crate) struct Machines {
     pub replicator: Replicator,
     pub applier: Applier,
     pub duties: Duties,
@@ -63,7 +61,7 @@ pub struct Machines {
 
 /// The settings of the member's threads.
 #[derive(Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub disk: DynDisk,
     pub wal_dir: std::path::PathBuf,
     pub snap_dir: std::path::PathBuf,
@@ -82,7 +80,7 @@ pub struct Settings {
 }
 
 /// The running threads.
-pub struct Threads {
+pub(crate) struct Threads {
     node: Arc<Node>,
     compactions: Arc<CompactionQueue>,
     applier_running: Receiver<()>,
@@ -105,14 +103,14 @@ fn spawn_driver<M: Machine>(name: &str, queue: Arc<Combiner<M::Command>>, machin
 }
 
 /// Starts the thread that sends events to many watchers, so that the applier does not wait for them.
-fn spawn_watch(hub: Arc<mvcc::watch::WatchHub>) -> Sender<()> {
+fn spawn_watch(hub: Arc<mvcc::WatchHub>) -> Sender<()> {
     let (wake, woken) = bounded(1);
     spawn("watch", move || woken.iter().for_each(|()| hub.dispatch()));
     wake
 }
 
 /// Starts all threads.
-pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
+pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
     // Before Raft runs: the job frees the previous process's segment for a moment, and a snapshot could take that space.
     if let Some(job) = machines.wal.segment_to_prepare() {
         machines.wal.prepared(job.run(&settings.disk));
@@ -140,7 +138,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         heartbeats: Heartbeats::new(settings.tick),
         pipeline: recorder::Pipeline::default(),
         leader: MemberId(0),
-        verdict: member::fitness::Verdict::Fit,
+        verdict: member::Verdict::Fit,
     };
     let ticks = Tick {
         interval: settings.tick,
@@ -208,11 +206,6 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
 }
 
 impl Threads {
-    /// Completes when the member's attributes are applied: it is ready to serve.
-    pub async fn ready(&self) {
-        self.readiness().await;
-    }
-
     /// As [`Threads::ready`], for another task.
     pub(crate) fn readiness(&self) -> impl Future<Output = ()> + use<> {
         let mut ready = self.ready.clone();
@@ -221,7 +214,7 @@ impl Threads {
     }
 
     /// Takes no more proposals, closes the WAL, commits what is applied, and lets the threads exit.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let node = &self.node;
         node.raft().execute(RaftCommand::Input(Input::Leave));
         let (done, closed) = bounded(1);

@@ -6,8 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use telemetry::log::{self, field};
-use world::os::page_cache::load_into_cache;
-use world::{DynDisk, OpenMode};
+use world::{DynDisk, OpenMode, load_into_cache};
 
 /// In flight at once. Less would lose the disk to a cold list, and more would delay the WAL's syncs.
 const STEP_BYTES: u64 = 4 << 20;
@@ -25,7 +24,7 @@ pub(super) fn run(disk: &DynDisk, path: &Path, pause: impl FnMut(Duration) -> bo
 
 fn load(disk: &DynDisk, path: &Path, mut pause: impl FnMut(Duration) -> bool) -> io::Result<bool> {
     let len = disk.open(path, OpenMode::Read)?.len()?;
-    let memory = host::sizing::available_memory();
+    let memory = host::available_memory();
     if !fits(len, memory) {
         log::info(
             "the database is too large for the page cache, so it is read on demand",

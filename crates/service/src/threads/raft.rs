@@ -9,11 +9,8 @@ use std::time::Duration;
 
 use api::{MemberId, Term};
 use crossbeam_channel::Sender;
-use member::admission::Submission;
-use member::driver;
-use member::fitness::Verdict;
 use member::limits::READ_RETRY;
-use member::replicate::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator, WalRead};
+use member::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator, Submission, Verdict, WalRead};
 use prost::Message;
 use recorder::{Pipeline, Stage};
 use telemetry::log::{self, field};
@@ -117,7 +114,7 @@ impl RaftMachine {
                 world::fail::point("raftAfterApplySnap");
             }
             self.record_stage_times(&effect, now);
-            let (effect, command) = driver::route(effect, self.node.progress());
+            let (effect, command) = member::route_effect(effect, self.node.progress());
             effect.into_iter().for_each(|effect| self.run_effect(effect, is_leader));
             command.into_iter().for_each(|command| self.node.apply().send(command));
         }

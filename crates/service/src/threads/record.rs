@@ -23,7 +23,7 @@ pub(super) fn start(node: Arc<Node>) -> Sender<()> {
                 return;
             }
             let now = node.now();
-            node.progress().note_scheduling_delay(now.saturating_sub(due));
+            node.progress().condition.note_scheduling_delay(now.saturating_sub(due));
             node.recorder().stages.observe(Stage::Scheduling, now.saturating_sub(due));
             let alarms = [("NOSPACE", node.alarms().no_space()), ("CORRUPT", node.alarms().corrupt())];
             for ((name, is_active), noted) in alarms.into_iter().zip(&mut noted_alarms) {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded, never, select};
-use lifecycle::scrub::{Progress, Scrub};
-use member::maintenance::budget::Urgency;
+use lifecycle::{Scrub, ScrubProgress};
+use member::Urgency;
 use telemetry::log::{self, field};
 
 use super::{Settings, preload};
@@ -44,9 +44,9 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Durat
             }
             let started = Instant::now();
             let progress = scrub.step(node.state());
-            is_in_pass = progress == Progress::More;
+            is_in_pass = progress == ScrubProgress::More;
             match progress {
-                Progress::More => {
+                ScrubProgress::More => {
                     let step = started.elapsed();
                     pause = match first_pass {
                         Some(_) => node.pause_after(step, Urgency::Routine).max(step),
@@ -57,20 +57,20 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Durat
                     };
                     continue;
                 }
-                Progress::Clean => {
+                ScrubProgress::Clean => {
                     node.metrics().scrubs_total.inc();
                     if let Some(began) = first_pass {
                         log::info("verified the database after startup", &[field("took", began.elapsed())]);
                     }
                 }
-                Progress::Unreadable(reason) => {
+                ScrubProgress::Unreadable(reason) => {
                     log::warn("failed to verify the stored data", &[log::error_field(&reason)]);
                     if first_pass.is_some() {
                         pause = FIRST_PASS_RETRY;
                         continue;
                     }
                 }
-                Progress::Damaged(found) => node.quarantine(found),
+                ScrubProgress::Damaged(found) => node.quarantine(found),
             }
             let Some(interval) = interval else { return };
             (pause, first_pass) = (interval, None);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use backend::Stage;
-use member::snapshot::Saved;
+use member::Saved;
 use telemetry::log::{self, field};
 use telemetry::metrics::Metrics;
 

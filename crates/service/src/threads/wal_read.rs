@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
-use member::replicate::wal_surveyor::WalSurveyor;
-use member::replicate::{Input, WalRead, WalReader};
+use member::{Input, WalRead, WalReader, WalSurveyor};
 use telemetry::log::{self, field};
 use wal::WalError;
 

@@ -18,14 +18,14 @@ const MAX_BATCH_AGE: Duration = Duration::from_secs(5);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection to the collector, and the resource attributes that identify this member.
-pub struct Collector {
+pub(crate) struct Collector {
     address: String,
     client: Option<Client>,
     resource: Resource,
 }
 
 impl Collector {
-    pub fn new(config: &Config) -> Collector {
+    pub(crate) fn new(config: &Config) -> Collector {
         let mut attributes = vec![KeyValue::text("service.name", &config.distributed_tracing_service_name)];
         if !config.distributed_tracing_instance_id.is_empty() {
             attributes.push(KeyValue::text("service.instance.id", &config.distributed_tracing_instance_id));
@@ -72,7 +72,7 @@ impl Collector {
 }
 
 /// Exports batches until `stop`, and then flushes the queue.
-pub async fn run(collector: Collector, mut queue: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run(collector: Collector, mut queue: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
     loop {
         let mut batch = Vec::new();
         let stopped = tokio::select! {

@@ -9,8 +9,7 @@ mod otlp;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use api::methods::{Entry, Method};
-use api::{Code, Status};
+use api::{Code, Method, MethodEntry, Status};
 use aws_lc_rs::rand;
 use bytes::Bytes;
 use config::Config;
@@ -24,14 +23,14 @@ const MAX_QUEUED_SPANS: usize = 2048;
 const MILLION: u64 = 1_000_000;
 
 /// Samples requests, and queues their spans for export.
-pub struct Tracer {
+pub(crate) struct Tracer {
     /// The sampling rate for requests without a `traceparent`.
     sampled_per_million: u64,
     spans: mpsc::Sender<Span>,
 }
 
 /// A sampled request in flight.
-pub struct ActiveTrace {
+pub(crate) struct ActiveTrace {
     trace_id: [u8; 16],
     span_id: [u8; 8],
     parent: Vec<u8>,
@@ -40,7 +39,7 @@ pub struct ActiveTrace {
 
 impl Tracer {
     /// Starts the export task, which flushes its queue and exits on `stop`. `None` if tracing is disabled.
-    pub fn start(config: &Config, stop: watch::Receiver<bool>) -> Option<(Tracer, JoinHandle<()>)> {
+    pub(crate) fn start(config: &Config, stop: watch::Receiver<bool>) -> Option<(Tracer, JoinHandle<()>)> {
         if !config.enable_distributed_tracing {
             return None;
         }
@@ -58,7 +57,7 @@ impl Tracer {
 
     /// Begins a trace if the request is sampled. A W3C `traceparent` from the client decides that, or else the sampling
     /// rate.
-    pub fn begin(&self, caller: &Caller) -> Option<ActiveTrace> {
+    pub(crate) fn begin(&self, caller: &Caller) -> Option<ActiveTrace> {
         let parent = caller.metadata_value("traceparent").and_then(parse_parent);
         let (trace_id, parent) = match parent {
             Some(parent) if !parent.sampled => return None,
@@ -81,7 +80,13 @@ impl Tracer {
 
     /// Queues the spans of a finished call. `message` is the request of a unary call. Streams use
     /// [`Tracer::trace_message`] instead.
-    pub(crate) fn end(&self, traced: &ActiveTrace, entry: &Entry, message: Option<&Bytes>, status: Option<&Status>) {
+    pub(crate) fn end(
+        &self,
+        traced: &ActiveTrace,
+        entry: &MethodEntry,
+        message: Option<&Bytes>,
+        status: Option<&Status>,
+    ) {
         let name = format!("{}/{}", entry.service, entry.name);
         let call = Span {
             kind: otlp::SERVER,
@@ -108,7 +113,7 @@ impl Tracer {
     }
 
     /// Queues a span for one request of a stream, if it is sampled.
-    pub fn trace_message(&self, caller: &Caller, method: Method, message: &Bytes) {
+    pub(crate) fn trace_message(&self, caller: &Caller, method: Method, message: &Bytes) {
         let Some(traced) = self.begin(caller) else { return };
         if let Some((name, attributes)) = operation::of(method, message) {
             self.send(Span {

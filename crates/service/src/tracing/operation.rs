@@ -1,6 +1,6 @@
 //! The span name and attributes of each operation, as in etcd. Spans contain keys, but never values.
 
-use api::methods::Method;
+use api::Method;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use super::otlp::KeyValue;
 type Operation = (&'static str, Vec<KeyValue>);
 
 /// `None` for methods that etcd does not trace, and for malformed messages.
-pub fn of(method: Method, message: &Bytes) -> Option<Operation> {
+pub(crate) fn of(method: Method, message: &Bytes) -> Option<Operation> {
     let message = message.clone();
     match method {
         Method::Range => pb::RangeRequest::decode(message).ok().map(|range| {

@@ -1,19 +1,19 @@
 //! The subset of OpenTelemetry's trace messages (`opentelemetry/proto/trace/v1`) that the exporter sends.
 
 /// Span kinds.
-pub const INTERNAL: i32 = 1;
-pub const SERVER: i32 = 2;
+pub(crate) const INTERNAL: i32 = 1;
+pub(crate) const SERVER: i32 = 2;
 /// The status code of a failure.
-pub const ERROR: i32 = 2;
+pub(crate) const ERROR: i32 = 2;
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ExportTraceServiceRequest {
+pub(crate) struct ExportTraceServiceRequest {
     #[prost(message, repeated, tag = "1")]
     pub resource_spans: Vec<ResourceSpans>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ResourceSpans {
+pub(crate) struct ResourceSpans {
     #[prost(message, optional, tag = "1")]
     pub resource: Option<Resource>,
     #[prost(message, repeated, tag = "2")]
@@ -21,13 +21,13 @@ pub struct ResourceSpans {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Resource {
+pub(crate) struct Resource {
     #[prost(message, repeated, tag = "1")]
     pub attributes: Vec<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ScopeSpans {
+pub(crate) struct ScopeSpans {
     #[prost(message, optional, tag = "1")]
     pub scope: Option<Scope>,
     #[prost(message, repeated, tag = "2")]
@@ -35,7 +35,7 @@ pub struct ScopeSpans {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Scope {
+pub(crate) struct Scope {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(string, tag = "2")]
@@ -43,7 +43,7 @@ pub struct Scope {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Span {
+pub(crate) struct Span {
     #[prost(bytes = "vec", tag = "1")]
     pub trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -65,7 +65,7 @@ pub struct Span {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Status {
+pub(crate) struct Status {
     #[prost(string, tag = "2")]
     pub message: String,
     #[prost(int32, tag = "3")]
@@ -73,7 +73,7 @@ pub struct Status {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct KeyValue {
+pub(crate) struct KeyValue {
     #[prost(string, tag = "1")]
     pub key: String,
     #[prost(message, optional, tag = "2")]
@@ -81,13 +81,13 @@ pub struct KeyValue {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct AnyValue {
+pub(crate) struct AnyValue {
     #[prost(oneof = "Value", tags = "1, 2, 3")]
     pub value: Option<Value>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Value {
+pub(crate) enum Value {
     #[prost(string, tag = "1")]
     Text(String),
     #[prost(bool, tag = "2")]
@@ -104,20 +104,20 @@ impl KeyValue {
         }
     }
 
-    pub fn text(key: &str, value: &str) -> KeyValue {
+    pub(crate) fn text(key: &str, value: &str) -> KeyValue {
         KeyValue::new(key, Value::Text(value.to_owned()))
     }
 
     /// Keys are arbitrary bytes, so invalid UTF-8 is replaced.
-    pub fn bytes(key: &str, value: &[u8]) -> KeyValue {
+    pub(crate) fn bytes(key: &str, value: &[u8]) -> KeyValue {
         KeyValue::new(key, Value::Text(String::from_utf8_lossy(value).into_owned()))
     }
 
-    pub fn flag(key: &str, value: bool) -> KeyValue {
+    pub(crate) fn flag(key: &str, value: bool) -> KeyValue {
         KeyValue::new(key, Value::Flag(value))
     }
 
-    pub fn number(key: &str, value: i64) -> KeyValue {
+    pub(crate) fn number(key: &str, value: i64) -> KeyValue {
         KeyValue::new(key, Value::Number(value))
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub fn connect(path: PathBuf) -> io::Result<Journal> {
+    pub(crate) fn connect(path: PathBuf) -> io::Result<Journal> {
         // Only a check: lines are addressed by path, so that they reach a restarted journald.
         UnixDatagram::unbound()?.connect(&path)?;
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
@@ -28,7 +28,7 @@ impl Journal {
     }
 
     /// As in etcd, a line that the journal does not accept goes to stderr.
-    pub fn write(&self, level: Level, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&self, level: Level, line: &[u8]) -> io::Result<()> {
         let priority = match level {
             Level::Debug => 7,
             Level::Info => 6,

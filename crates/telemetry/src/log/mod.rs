@@ -63,7 +63,7 @@ impl Logger {
     }
 
     /// The logger until the configuration is known: JSON on stderr, at level `info`.
-    pub fn preliminary() -> Logger {
+    pub(crate) fn preliminary() -> Logger {
         Logger::new(Level::Info, Format::Json, Sinks::stderr())
     }
 
@@ -88,19 +88,22 @@ impl Logger {
 
     /// Writes a line at level `debug`.
     #[track_caller]
-    pub fn debug(&self, message: &str, fields: &[Field<'_>]) {
+    #[cfg(test)]
+    pub(crate) fn debug(&self, message: &str, fields: &[Field<'_>]) {
         self.log_at(Location::caller(), Level::Debug, message, fields);
     }
 
     /// Writes a line at level `info`.
     #[track_caller]
-    pub fn info(&self, message: &str, fields: &[Field<'_>]) {
+    #[cfg(test)]
+    pub(crate) fn info(&self, message: &str, fields: &[Field<'_>]) {
         self.log_at(Location::caller(), Level::Info, message, fields);
     }
 
     /// Writes a line at level `warn`.
     #[track_caller]
-    pub fn warn(&self, message: &str, fields: &[Field<'_>]) {
+    #[cfg(test)]
+    pub(crate) fn warn(&self, message: &str, fields: &[Field<'_>]) {
         self.log_at(Location::caller(), Level::Warn, message, fields);
     }
 
@@ -118,7 +121,7 @@ impl Logger {
         let entry = Entry {
             level,
             time: now,
-            offset_seconds: world::os::local_offset_seconds(seconds),
+            offset_seconds: world::local_offset_seconds(seconds),
             logger: self.name,
             file: caller.file(),
             line: caller.line(),

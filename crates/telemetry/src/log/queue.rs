@@ -38,7 +38,7 @@ struct Shared {
 pub(super) struct Queue(Arc<Shared>, Option<JoinHandle<()>>);
 
 impl Queue {
-    pub fn start(write: impl FnMut(Level, &[u8]) -> io::Result<()> + Send + 'static) -> io::Result<Queue> {
+    pub(crate) fn start(write: impl FnMut(Level, &[u8]) -> io::Result<()> + Send + 'static) -> io::Result<Queue> {
         let shared = Arc::new(Shared::default());
         let mut queues = QUEUES.lock();
         queues.retain(|queue| queue.strong_count() > 0);
@@ -50,7 +50,7 @@ impl Queue {
         Ok(Queue(shared, Some(thread)))
     }
 
-    pub fn push(&self, level: Level, line: &[u8]) {
+    pub(crate) fn push(&self, level: Level, line: &[u8]) {
         let mut state = self.0.state.lock();
         let is_fatal = level > Level::Error;
         if state.bytes >= if is_fatal { QUEUE_BYTES / 16 } else { QUEUE_BYTES } {

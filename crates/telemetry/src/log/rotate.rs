@@ -109,7 +109,7 @@ pub(super) struct RotatingFile {
 }
 
 impl RotatingFile {
-    pub fn open(path: &Path, rotation: Rotation) -> io::Result<RotatingFile> {
+    pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<RotatingFile> {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
         Ok(RotatingFile {
@@ -122,7 +122,7 @@ impl RotatingFile {
     }
 
     /// Appends a line, and rotates first if the line would exceed the size limit.
-    pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.len > 0 && self.len + line.len() as u64 > self.max_bytes {
             self.rotation.rotate(&self.path)?;
             self.file = append_to(&self.path)?;
@@ -159,7 +159,7 @@ fn name_parts(path: &Path) -> (String, String) {
 fn stamp(now: SystemTime, local: bool) -> String {
     let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
     let mut text = String::new();
-    zap::timestamp(now, if local { world::os::local_offset_seconds(seconds) } else { 0 }, &mut text);
+    zap::timestamp(now, if local { world::local_offset_seconds(seconds) } else { 0 }, &mut text);
     text.truncate(STAMP_LEN);
     text.replace(':', "-")
 }

@@ -4,7 +4,6 @@ use compat::errno;
 use compat::strconv::quote;
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -26,6 +25,7 @@ pub struct Sinks {
 enum Sink {
     Stderr,
     Queued(Queue),
+    #[cfg(test)]
     Memory(Memory),
 }
 
@@ -52,11 +52,13 @@ pub(super) fn close_stderr() {
 
 /// Captures a logger's lines in tests.
 #[derive(Clone, Default)]
-pub struct Memory(Arc<Mutex<Vec<u8>>>);
+#[cfg(test)]
+pub(crate) struct Memory(std::sync::Arc<Mutex<Vec<u8>>>);
 
+#[cfg(test)]
 impl Memory {
     /// All lines so far.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.0.lock()).into_owned()
     }
 }
@@ -68,7 +70,8 @@ impl Sinks {
     }
 
     /// Only memory, for tests.
-    pub fn memory() -> (Sinks, Memory) {
+    #[cfg(test)]
+    pub(crate) fn memory() -> (Sinks, Memory) {
         let memory = Memory::default();
         (
             Sinks {
@@ -110,6 +113,7 @@ impl Sinks {
             match sink {
                 Sink::Stderr => write_stderr(level, line),
                 Sink::Queued(queue) => queue.push(level, line),
+                #[cfg(test)]
                 Sink::Memory(memory) => memory.0.lock().extend_from_slice(line),
             }
         }

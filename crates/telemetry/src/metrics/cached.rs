@@ -44,10 +44,10 @@ impl From<Body> for RequestType {
 
 /// The frequently used series of `etcd_server_request_duration_seconds`.
 #[derive(Debug, Default)]
-pub struct Requests([[CachedSeries<Histogram>; 2]; 7]);
+pub(crate) struct Requests([[CachedSeries<Histogram>; 2]; 7]);
 
 impl Requests {
-    pub fn observe(&self, family: &Family<Histogram>, kind: RequestType, succeeded: bool, took: Duration) {
+    pub(crate) fn observe(&self, family: &Family<Histogram>, kind: RequestType, succeeded: bool, took: Duration) {
         let result = success(succeeded);
         let (index, name) = match kind {
             RequestType::Range => (0, "Range"),
@@ -68,17 +68,17 @@ impl Requests {
 
 /// The two series of a family whose only label is `success`.
 #[derive(Debug, Default)]
-pub struct BySuccess([CachedSeries<Histogram>; 2]);
+pub(crate) struct BySuccess([CachedSeries<Histogram>; 2]);
 
 impl BySuccess {
-    pub fn of(&self, family: &Family<Histogram>, succeeded: bool) -> &Histogram {
+    pub(crate) fn of(&self, family: &Family<Histogram>, succeeded: bool) -> &Histogram {
         self.0[usize::from(succeeded)].of(family, &[success(succeeded)])
     }
 }
 
 /// The series of `etcd_server_client_requests_total`, by the API version that clients report.
 #[derive(Debug, Default)]
-pub struct Clients(ArcSwap<Vec<Client>>);
+pub(crate) struct Clients(ArcSwap<Vec<Client>>);
 
 #[derive(Clone, Debug)]
 struct Client {
@@ -92,7 +92,7 @@ impl Clients {
     const MAX_VERSIONS: usize = 100;
     const UNKNOWN: &'static str = "unknown";
 
-    pub fn count(&self, family: &Family<Counter>, version: Option<&str>, stream: bool) {
+    pub(crate) fn count(&self, family: &Family<Counter>, version: Option<&str>, stream: bool) {
         let known = self.0.load();
         let version = version.unwrap_or(Self::UNKNOWN);
         if let Some(client) = known.iter().find(|client| client.version == version) {

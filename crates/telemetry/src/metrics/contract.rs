@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::methods::METHODS;
+use api::METHODS;
 
 use super::sample::{Metric, Type, Value};
 use super::{Metrics, is_idle, text};

@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use api::Code;
-use api::methods::{Entry, METHODS, Shape};
+use api::{Code, METHODS, MethodEntry, Shape};
 
 use super::sample::{Metric, Read, Sample, Type};
 use super::value::{Counter, Histogram};
@@ -159,7 +158,7 @@ impl Grpc {
     }
 }
 
-fn method(entry: &Entry, extensive: bool) -> Method {
+fn method(entry: &MethodEntry, extensive: bool) -> Method {
     Method {
         service: entry.service,
         name: entry.name,

@@ -43,7 +43,7 @@ pub struct Metric {
 }
 
 impl Metric {
-    pub fn new(name: &'static str, help: &'static str, kind: Type, mut samples: Vec<Sample>) -> Metric {
+    pub(crate) fn new(name: &'static str, help: &'static str, kind: Type, mut samples: Vec<Sample>) -> Metric {
         for sample in &mut samples {
             sample.labels.sort_by_key(|(name, _)| *name);
         }
@@ -51,7 +51,7 @@ impl Metric {
         Metric { name, help, kind, samples }
     }
 
-    pub fn number(name: &'static str, help: &'static str, kind: Type, value: f64) -> Metric {
+    pub(crate) fn number(name: &'static str, help: &'static str, kind: Type, value: f64) -> Metric {
         Metric::new(
             name,
             help,

@@ -78,7 +78,7 @@ fn escape(value: &str) -> String {
 
 /// Formats as Go's `strconv.FormatFloat(value, 'g', -1, 64)`: the shortest digits that round-trip, with an exponent of
 /// at least two digits below 1e-4 and from 1e6 up.
-pub fn float(value: f64) -> String {
+pub(crate) fn float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
     }

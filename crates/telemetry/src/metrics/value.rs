@@ -42,7 +42,7 @@ impl Gauge {
         self.0.fetch_add(n, Relaxed);
     }
 
-    pub fn get(&self) -> i64 {
+    pub(crate) fn get(&self) -> i64 {
         self.0.load(Relaxed)
     }
 }
@@ -56,7 +56,7 @@ impl FloatGauge {
         self.0.store(value.to_bits(), Relaxed);
     }
 
-    pub fn get(&self) -> f64 {
+    pub(crate) fn get(&self) -> f64 {
         f64::from_bits(self.0.load(Relaxed))
     }
 }
@@ -73,7 +73,7 @@ pub struct Histogram {
 impl Histogram {
     /// # Panics
     /// If the bounds are not strictly increasing.
-    pub fn new(bounds: &'static [f64]) -> Histogram {
+    pub(crate) fn new(bounds: &'static [f64]) -> Histogram {
         assert!(
             bounds.windows(2).all(|w| w[0] < w[1]),
             "histogram bounds must be strictly increasing"
@@ -120,7 +120,7 @@ impl Histogram {
             .collect()
     }
 
-    pub fn sum(&self) -> f64 {
+    pub(crate) fn sum(&self) -> f64 {
         f64::from_bits(self.sum_bits.load(Relaxed))
     }
 }
@@ -175,7 +175,7 @@ impl<T> Family<T> {
         self.values.write().remove(&key);
     }
 
-    pub fn labels(&self) -> &'static [&'static str] {
+    pub(crate) fn labels(&self) -> &'static [&'static str] {
         self.labels
     }
 

@@ -90,7 +90,8 @@ pub fn point(name: &'static str) -> Option<String> {
 }
 
 /// Adds a failpoint that etcd does not have.
-pub fn register(name: &str) {
+#[cfg(test)]
+pub(crate) fn register(name: &str) {
     REGISTRY.points.write().entry(name.to_owned()).or_insert(None);
 }
 
@@ -98,7 +99,7 @@ pub fn register(name: &str) {
 ///
 /// # Errors
 /// The failpoint does not exist, or the terms are malformed. Nothing is changed.
-pub fn set(name: &str, terms: &str) -> Result<(), Error> {
+pub(crate) fn set(name: &str, terms: &str) -> Result<(), Error> {
     set_and_then(&[(name, terms)], || ())
 }
 
@@ -173,7 +174,7 @@ pub fn list() -> Vec<Point> {
 ///
 /// # Errors
 /// [`Error::BadList`]; nothing has been armed then.
-pub fn arm_list(list: &str) -> Result<(), Error> {
+pub(crate) fn arm_list(list: &str) -> Result<(), Error> {
     let mut pairs = Vec::new();
     for item in list.split(';').filter(|item| !item.is_empty()) {
         match item.split_once('=') {

@@ -64,13 +64,13 @@ fn is_absent(file: &File, pages: Range<u64>) -> bool {
 pub(super) struct LockedMaps(Mutex<Vec<Weak<OsMap>>>);
 
 impl LockedMaps {
-    pub fn add(&self, map: &Arc<OsMap>, file_len: u64) {
+    pub(crate) fn add(&self, map: &Arc<OsMap>, file_len: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(map));
         lock(map, 0..file_len);
     }
 
     /// The file has grown by this range. Later writes go to the pages that are locked here.
-    pub fn extend(&self, bytes: Range<u64>) {
+    pub(crate) fn extend(&self, bytes: Range<u64>) {
         let maps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         maps.iter().filter_map(Weak::upgrade).for_each(|map| lock(&map, bytes.clone()));
     }

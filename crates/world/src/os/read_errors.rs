@@ -15,7 +15,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
 pub(super) struct Unreadable(AtomicU64);
 
 impl Unreadable {
-    pub fn offset(&self) -> Option<u64> {
+    pub(crate) fn offset(&self) -> Option<u64> {
         self.0.load(Ordering::Acquire).checked_sub(1)
     }
 }
@@ -50,7 +50,7 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub fn new(file: &Arc<Unreadable>, start: usize, len: usize) -> Option<Registration> {
+    pub(crate) fn new(file: &Arc<Unreadable>, start: usize, len: usize) -> Option<Registration> {
         let pointer = Arc::as_ptr(file).cast_mut();
         let take = |slot: &&Slot| {
             let taken = slot.file.compare_exchange(null_mut(), pointer, Ordering::SeqCst, Ordering::SeqCst);

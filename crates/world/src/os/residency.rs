@@ -22,7 +22,7 @@ pub(super) struct Residency {
 }
 
 impl Residency {
-    pub fn new() -> Residency {
+    pub(crate) fn new() -> Residency {
         Residency {
             slots: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
             page_shift: rustix::param::page_size().ilog2(),
@@ -31,7 +31,7 @@ impl Residency {
     }
 
     /// `map` is the address range of the mapping, and `bytes` a range of offsets in it.
-    pub fn contains(&self, map: Range<usize>, bytes: Range<usize>) -> bool {
+    pub(crate) fn contains(&self, map: Range<usize>, bytes: Range<usize>) -> bool {
         let now = coarse_ms();
         let is_under_pressure = now < self.pressure_until_ms.load(Relaxed);
         let period_ms = if is_under_pressure { SHORT_PERIOD_MS } else { PERIOD_MS };

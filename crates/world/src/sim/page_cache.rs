@@ -30,7 +30,7 @@ fn pages(bytes: Range<usize>) -> Range<usize> {
 }
 
 impl PageCache {
-    pub fn is_warm(&self, bytes: Range<usize>) -> bool {
+    pub(crate) fn is_warm(&self, bytes: Range<usize>) -> bool {
         self.0.get().is_none_or(|state| state.lock().0.range(pages(bytes)).next().is_none())
     }
 
@@ -42,18 +42,18 @@ impl PageCache {
         }
     }
 
-    pub fn write(&self, bytes: Range<usize>) {
+    pub(crate) fn write(&self, bytes: Range<usize>) {
         self.fill(bytes, |_, _| {});
     }
 
-    pub fn read(&self, bytes: Range<usize>) {
+    pub(crate) fn read(&self, bytes: Range<usize>) {
         self.fill(bytes, |reads, pages| {
             reads.faults += pages;
             reads.pages += pages;
         });
     }
 
-    pub fn prefetch(&self, bytes: Range<usize>) {
+    pub(crate) fn prefetch(&self, bytes: Range<usize>) {
         self.fill(bytes, |reads, pages| {
             reads.prefetches += usize::from(pages > 0);
             reads.pages += pages;

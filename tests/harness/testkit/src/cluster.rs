@@ -4,8 +4,7 @@ use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
-use http2::Status;
-use http2::client::Client;
+use http2::{Client, Status};
 use prost::Message;
 
 use crate::certificates::TestCa;

@@ -15,8 +15,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 use crate::sandbox::command;
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use http2::client::{Client, Options};
-use http2::{Encoded, Metadata, Status};
+use http2::{Client, ClientOptions, Encoded, Metadata, Status};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -58,12 +57,12 @@ pub async fn connect(endpoint: &str) -> std::io::Result<Client> {
 
 /// Opens a gRPC connection over an established stream.
 pub fn connect_over(endpoint: &str, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Client {
-    let options = Options {
+    let options = ClientOptions {
         authority: endpoint.to_owned(),
         max_send_message_bytes: 64 << 20,
-        ..Options::default()
+        ..ClientOptions::default()
     };
-    let (client, connection) = http2::client::connect(stream, options);
+    let (client, connection) = http2::connect(stream, options);
     tokio::spawn(connection);
     client
 }

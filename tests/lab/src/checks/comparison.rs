@@ -25,7 +25,7 @@ fn is_worse(ours: &[usize], etcd: &[usize]) -> bool {
 }
 
 /// The same for any count of any client. Both systems lose a race in some runs, so a few runs prove little.
-pub fn seems_worse(ours: &Series, etcd: &Series) -> bool {
+pub(crate) fn seems_worse(ours: &Series, etcd: &Series) -> bool {
     ours.first.scenario.clients.iter().any(|client| {
         let (ours, etcd) = (harms(ours, client), harms(etcd, client));
         let is_worse = |(kind, _): &(Kind, &str)| is_worse(&sample(&ours, *kind), &sample(&etcd, *kind));
@@ -34,7 +34,7 @@ pub fn seems_worse(ours: &Series, etcd: &Series) -> bool {
 }
 
 /// Prints a line for each schedule and client. Returns the counts that are worse than etcd's.
-pub fn report(all: &[Series]) -> Vec<String> {
+pub(crate) fn report(all: &[Series]) -> Vec<String> {
     let (mut worse, mut compared) = (Vec::new(), 0);
     for (index, series) in all.iter().enumerate().filter(|(_, series)| !series.first.is_control) {
         for client in &series.first.scenario.clients {

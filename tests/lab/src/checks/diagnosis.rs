@@ -28,12 +28,12 @@ struct Finding {
 
 /// Each wrong run takes three more right ones, and the third fails the scenario. So a rule that is always wrong fails,
 /// and one that is right 19 times of 20 nearly always passes.
-pub fn needed_runs(runs: u64, wrong: usize) -> Option<u64> {
+pub(crate) fn needed_runs(runs: u64, wrong: usize) -> Option<u64> {
     (wrong < 3).then(|| runs + 4 * wrong as u64)
 }
 
 /// The trial ends with the diagnosis, so that nothing has to heal.
-pub fn run(site: &Site, groups: &[Vec<Step>], target: u8, outcome: &mut Outcome) -> anyhow::Result<()> {
+pub(crate) fn run(site: &Site, groups: &[Vec<Step>], target: u8, outcome: &mut Outcome) -> anyhow::Result<()> {
     let Some(Check::Diagnosis { first, flags }) = site.scenario().checks.first() else {
         anyhow::bail!("`diagnosis` must be the first check");
     };

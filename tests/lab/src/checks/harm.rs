@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Check;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// The application got an error or a timeout, after the library's own retries.
     FailedCalls,
     /// It got an error or the end of a stream, or the stream stayed silent after the fault.
@@ -19,7 +19,7 @@ pub enum Kind {
     LostLeases,
 }
 
-pub const KINDS: [(Kind, &str); 4] = [
+pub(crate) const KINDS: [(Kind, &str); 4] = [
     (Kind::FailedCalls, "failed calls"),
     (Kind::EndedStreams, "ended streams"),
     (Kind::UnexpectedResponses, "unexpected responses"),
@@ -27,7 +27,7 @@ pub const KINDS: [(Kind, &str); 4] = [
 ];
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Harm {
+pub(crate) struct Harm {
     pub calls: usize,
     /// By [`Kind`], with the first case of each.
     pub counts: [usize; 4],
@@ -39,19 +39,19 @@ pub struct Harm {
 }
 
 impl Harm {
-    pub fn count(&mut self, kind: Kind, example: String) {
+    pub(crate) fn count(&mut self, kind: Kind, example: String) {
         self.counts[kind as usize] += 1;
         if self.counts[kind as usize] == 1 {
             self.examples[kind as usize] = example.chars().take(200).collect();
         }
     }
 
-    pub fn note_disruption(&mut self, after: Duration, description: String) {
+    pub(crate) fn note_disruption(&mut self, after: Duration, description: String) {
         self.last_disruption = self.last_disruption.take().max(Some((after, description)));
     }
 }
 
-pub fn check(checks: &[Check], harms: &BTreeMap<String, Harm>) -> Vec<String> {
+pub(crate) fn check(checks: &[Check], harms: &BTreeMap<String, Harm>) -> Vec<String> {
     let mut violations = Vec::new();
     for (client, harm) in harms {
         for check in checks {

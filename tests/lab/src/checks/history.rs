@@ -43,13 +43,13 @@ const THOROUGH_LENGTH: Duration = Duration::from_secs(20);
 
 /// The revision at which a window begins, and a checksum of all keys at that revision.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Baseline {
+pub(crate) struct Baseline {
     revision: i64,
     checksum: u32,
 }
 
 impl Baseline {
-    pub fn take(site: &Site) -> anyhow::Result<Baseline> {
+    pub(crate) fn take(site: &Site) -> anyhow::Result<Baseline> {
         let (_, revision) = site.retry("the cluster to settle", || site.settle())?;
         let checksum = checksum(&read_keys_of_any_member(site, revision)?);
         Ok(Baseline { revision, checksum })
@@ -57,7 +57,7 @@ impl Baseline {
 }
 
 /// What the clients of a window have recorded.
-pub struct Window {
+pub(crate) struct Window {
     recorder: Arc<Recorder>,
     history: Arc<History>,
     watchers: Watchers,
@@ -72,7 +72,7 @@ pub struct Window {
 
 impl Window {
     /// Starts the watchers, after checking that the keys are those with which the last window ended.
-    pub fn open(site: &Site, baseline: &Baseline) -> anyhow::Result<Window> {
+    pub(crate) fn open(site: &Site, baseline: &Baseline) -> anyhow::Result<Window> {
         let keys = read_keys_of_any_member(site, baseline.revision)?;
         ensure!(
             checksum(&keys) == baseline.checksum,
@@ -102,7 +102,7 @@ impl Window {
     }
 
     /// Runs the faults under load. Returns when they have ended, and members have healed.
-    pub fn run(&mut self, site: &Site, seed: u64, faults: impl FnOnce(&History) -> anyhow::Result<()> + Send) {
+    pub(crate) fn run(&mut self, site: &Site, seed: u64, faults: impl FnOnce(&History) -> anyhow::Result<()> + Send) {
         // A random schedule has the machine to itself.
         let is_random = site.scenario().random.is_some();
         let config = LoadConfig {
@@ -145,12 +145,12 @@ impl Window {
         site.report("harness", calls.map(|calls| self.calls = calls));
     }
 
-    pub fn writes(&self) -> u64 {
+    pub(crate) fn writes(&self) -> u64 {
         self.recorder.acknowledged()
     }
 
     /// Returns the longest pause of writes, and the violation of liveness, if any. One of safety ends the run.
-    pub fn check(self, site: &Site, baseline: &mut Baseline) -> (Duration, Vec<String>) {
+    pub(crate) fn check(self, site: &Site, baseline: &mut Baseline) -> (Duration, Vec<String>) {
         let Pause { from, length, majority } = self.longest_pause(site);
         if !site.is_aborted() {
             site.set_deadline(site.now() + HEALING_TIMEOUT);
@@ -274,7 +274,7 @@ fn read_keys_of_any_member(site: &Site, revision: i64) -> anyhow::Result<Vec<Key
     })
 }
 
-pub fn read_all_keys(site: &Site, host: u8, revision: i64) -> anyhow::Result<Vec<KeyValue>> {
+pub(crate) fn read_all_keys(site: &Site, host: u8, revision: i64) -> anyhow::Result<Vec<KeyValue>> {
     let request = pb::RangeRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),

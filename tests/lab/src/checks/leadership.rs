@@ -9,7 +9,7 @@ use crate::hosts::journal::{Effect, Event, Journal, Time};
 const MIN_TRANSFER_INTERVAL: Duration = Duration::from_secs(59);
 
 /// Describes the violation, if there is one.
-pub fn check(check: &Check, journal: &Journal) -> Option<String> {
+pub(crate) fn check(check: &Check, journal: &Journal) -> Option<String> {
     let first = journal.spans.iter().find(|span| span.kind.is_some())?;
     let elected_since = |from: Time| journal.observed_since(from).filter(|seen| seen.event == Event::Leads);
     let holds = match check {

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use crate::hosts::journal::{Effect, Event, Journal, Span, Time};
 
-pub const MAX_PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A time without an acknowledged write, throughout which the same hosts were a connected, intact majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pause {
+pub(crate) struct Pause {
     pub from: Time,
     pub length: Duration,
     pub majority: Vec<u8>,
 }
 
 /// Returns the longest pause between `from` and `until`. `acknowledged` holds the times of acknowledgements, in order.
-pub fn longest_pause(journal: &Journal, acknowledged: &[Time], from: Time, until: Time) -> Pause {
+pub(crate) fn longest_pause(journal: &Journal, acknowledged: &[Time], from: Time, until: Time) -> Pause {
     let mut longest = Pause::default();
     let mut intact_since: BTreeMap<Vec<u8>, Time> = BTreeMap::new();
     let mut at = from;
@@ -44,7 +44,7 @@ pub fn longest_pause(journal: &Journal, acknowledged: &[Time], from: Time, until
 }
 
 /// All smallest majorities whose hosts have no fault, and no faulty link between them.
-pub fn majorities(journal: &Journal, at: Time) -> Vec<Vec<u8>> {
+pub(crate) fn majorities(journal: &Journal, at: Time) -> Vec<Vec<u8>> {
     let spans: Vec<&Span> = journal.spans_between(at, at).collect();
     if has_half_working_stranger(&spans, &journal.leaders_between(at, at)) {
         return Vec::new();

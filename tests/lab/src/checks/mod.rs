@@ -1,13 +1,13 @@
 //! The checks that a scenario can name. A crash or an exit without a cause fails every scenario.
 
-pub mod comparison;
-pub mod diagnosis;
-pub mod harm;
-pub mod history;
+pub(crate) mod comparison;
+pub(crate) mod diagnosis;
+pub(crate) mod harm;
+pub(crate) mod history;
 mod leadership;
-pub mod liveness;
-pub mod resources;
-pub mod restraint;
+pub(crate) mod liveness;
+pub(crate) mod resources;
+pub(crate) mod restraint;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use crate::hosts::site::Site;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Check {
+pub(crate) enum Check {
     /// Under recorded load, responses are linearizable, watches complete, leases punctual, and all members equal.
     History,
     /// With `history`: writes resume while an intact majority exists.
@@ -53,13 +53,13 @@ pub enum Check {
 }
 
 impl Check {
-    pub fn judges_clients(&self) -> bool {
+    pub(crate) fn judges_clients(&self) -> bool {
         matches!(self, Check::UndisturbedAfter(_) | Check::StreamsSurvive | Check::NoWorseThanEtcd)
     }
 }
 
 /// The violations that the journal of a finished trial shows.
-pub fn of_journal(site: &Site) -> Vec<String> {
+pub(crate) fn of_journal(site: &Site) -> Vec<String> {
     let checks = &site.scenario().checks;
     let mut violations: Vec<String> = checks
         .iter()
@@ -73,7 +73,7 @@ pub fn of_journal(site: &Site) -> Vec<String> {
     violations
 }
 
-pub fn unexplained_exits(site: &Site, from: Time) -> Vec<String> {
+pub(crate) fn unexplained_exits(site: &Site, from: Time) -> Vec<String> {
     let mut journal = site.journal().clone();
     journal
         .observations

@@ -20,7 +20,7 @@ const SLACK: Usage = Usage {
 };
 
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// Resident, and not a cached file.
     pub memory_mib: u64,
     pub threads: u64,
@@ -49,7 +49,7 @@ impl Usage {
     }
 
     /// The highest value of each resource among the members.
-    pub fn highest(site: &Site) -> anyhow::Result<Usage> {
+    pub(crate) fn highest(site: &Site) -> anyhow::Result<Usage> {
         let mut highest = Usage::default();
         for host in site.roster() {
             let usage = Usage::of(site, host).with_context(|| format!("m{host}"))?;
@@ -64,7 +64,7 @@ impl Usage {
     }
 
     /// Waits until all members are within the limits, because they purge files and close connections on timers.
-    pub fn await_flat(site: &Site, first: Usage) -> anyhow::Result<Usage> {
+    pub(crate) fn await_flat(site: &Site, first: Usage) -> anyhow::Result<Usage> {
         site.retry("the use of resources to fall", || {
             let now = Usage::highest(site)?;
             let is_flat = now.memory_mib <= first.memory_mib + SLACK.memory_mib
@@ -78,7 +78,7 @@ impl Usage {
 }
 
 /// Records each time that a process keeps surplus WAL segments for too long, until the run ends.
-pub fn follow_purges(site: &Site, number: u8) {
+pub(crate) fn follow_purges(site: &Site, number: u8) {
     let mut oldest = None;
     let mut since = site.now();
     while !site.is_aborted() {

@@ -12,13 +12,13 @@ const MAX_INSTALL_TIME: Duration = Duration::from_secs(10);
 /// A transfer from a former leader can still arrive, and so a member can need a second one.
 const MAX_SNAPSHOTS: usize = 2;
 /// Members purge every 30 s, and a leader retries a snapshot's part for 60 s after its receiver has exited.
-pub const MAX_PURGE_TIME: Duration = Duration::from_secs(95);
+pub(crate) const MAX_PURGE_TIME: Duration = Duration::from_secs(95);
 
 const DISK_FAULTS: [Effect; 3] = [Effect::SlowDisk, Effect::Frozen, Effect::MachineStall];
 const DAMAGE: [Effect; 3] = [Effect::DatabaseDamage, Effect::WalDamage, Effect::ChecksumDamage];
 
 /// Describes each action from `from` to `until` that has no cause.
-pub fn check(journal: &Journal, from: Time, until: Time) -> Vec<String> {
+pub(crate) fn check(journal: &Journal, from: Time, until: Time) -> Vec<String> {
     let unexplained = journal.observed_since(from).filter_map(|seen| {
         let missing = Context { journal, seen, until }.missing_cause()?;
         Some(format!(

@@ -20,7 +20,7 @@ use super::recorder::{RANGE, parse_key};
 use super::source::{ELECTION, QUIET, TICK};
 
 /// The prefix of leased keys. The lease ID follows it.
-pub const LEASE_PREFIX: &str = "lease/";
+pub(crate) const LEASE_PREFIX: &str = "lease/";
 
 /// The range that `RequestGenerator` uses.
 const GENERATED_KEYS: (&[u8], &[u8]) = (b"u/", b"u0");
@@ -28,7 +28,7 @@ const GENERATED_KEYS: (&[u8], &[u8]) = (b"u/", b"u0");
 /// The prefixes at which the libraries' sessions, and the steps that cause load, put one value several times.
 const REPEATED_KEYS: [&str; 6] = ["load", TICK, QUIET, ELECTION, "lock/", "/"];
 
-pub struct History {
+pub(crate) struct History {
     timeline: Mutex<Timeline>,
     /// Each TTL that a client got, and when a watcher first saw each lease's expiry. They are compared at the end,
     /// because a response can arrive after the expiry that it contradicts.
@@ -48,7 +48,7 @@ impl Default for History {
 
 impl History {
     /// A history that continues from `keys`, the store's content at `revision`.
-    pub fn starting_at(revision: Revision, keys: &Keys) -> History {
+    pub(crate) fn starting_at(revision: Revision, keys: &Keys) -> History {
         History {
             timeline: Mutex::new(Timeline::starting_at(revision, keys)),
             ..History::default()
@@ -60,29 +60,29 @@ impl History {
     }
 
     /// The first revision whose changes are recorded.
-    pub fn first_revision(&self) -> Revision {
+    pub(crate) fn first_revision(&self) -> Revision {
         self.timeline().first_revision()
     }
 
     /// The newest revision that any watcher has seen.
-    pub fn last_revision(&self) -> Revision {
+    pub(crate) fn last_revision(&self) -> Revision {
         self.timeline().last()
     }
 
     /// The highest revision to which a client may have compacted the store.
-    pub fn compacted(&self) -> Revision {
+    pub(crate) fn compacted(&self) -> Revision {
         self.timeline().compacted
     }
 
     /// Records that a client is about to compact the store.
-    pub fn allow_compaction(&self, revision: Revision) {
+    pub(crate) fn allow_compaction(&self, revision: Revision) {
         let mut timeline = self.timeline();
         timeline.compacted = timeline.compacted.max(revision);
     }
 
     /// # Errors
     /// `kvs`, a range of all keys, is not the store's content at `revision`.
-    pub fn check_keys(&self, revision: Revision, kvs: Vec<KeyValue>) -> anyhow::Result<()> {
+    pub(crate) fn check_keys(&self, revision: Revision, kvs: Vec<KeyValue>) -> anyhow::Result<()> {
         let mut expected = self.timeline().state(revision);
         let summary = |kv: &KeyValue| {
             let checksum = crc32c::crc32c(&kv.value);
@@ -103,7 +103,7 @@ impl History {
     }
 
     /// The changes of the keys that the recorder writes, as one watch that no compaction has interrupted.
-    pub fn recorded_changes(&self) -> anyhow::Result<watches::Watch> {
+    pub(crate) fn recorded_changes(&self) -> anyhow::Result<watches::Watch> {
         let timeline = self.timeline();
         let mut watch = watches::Watch {
             first: timeline.first_revision(),
@@ -134,7 +134,12 @@ impl History {
     ///
     /// # Errors
     /// The response contradicts the history.
-    pub fn observe(&self, follower: &mut WatchChecker, response: &WatchResponse, now: Nanos) -> anyhow::Result<()> {
+    pub(crate) fn observe(
+        &self,
+        follower: &mut WatchChecker,
+        response: &WatchResponse,
+        now: Nanos,
+    ) -> anyhow::Result<()> {
         let mut response = response.clone();
         for event in &mut response.events {
             [&mut event.kv, &mut event.prev_kv].into_iter().flatten().for_each(detach_key_value);
@@ -173,12 +178,12 @@ impl History {
         }
     }
 
-    pub fn has_expiries(&self) -> bool {
+    pub(crate) fn has_expiries(&self) -> bool {
         !self.expiries.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// Records that a grant or renewal, sent at `started`, returned a TTL of `seconds`.
-    pub fn record_ttl(&self, lease: i64, started: Nanos, seconds: i64) {
+    pub(crate) fn record_ttl(&self, lease: i64, started: Nanos, seconds: i64) {
         self.leases
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -190,7 +195,7 @@ impl History {
     ///
     /// # Errors
     /// The first violation.
-    pub fn check(&self, calls: &[Call]) -> anyhow::Result<usize> {
+    pub(crate) fn check(&self, calls: &[Call]) -> anyhow::Result<usize> {
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
         for (id, at) in self.expiries.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             leases.record_revoked(*id, *at).map_err(|early| anyhow::anyhow!("{early}"))?;
@@ -205,7 +210,7 @@ impl History {
 }
 
 /// Whether any leased key is left. A failed read counts as true.
-pub async fn has_leases(client: &Client) -> bool {
+pub(crate) async fn has_leases(client: &Client) -> bool {
     let request = RangeRequest {
         key: LEASE_PREFIX.into(),
         range_end: "lease0".into(),

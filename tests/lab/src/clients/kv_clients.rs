@@ -26,7 +26,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE_TTL: i64 = 3;
 
 /// The running KV clients and lease holders.
-pub struct KvClients {
+pub(crate) struct KvClients {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Vec<Call>>>,
 }
@@ -42,7 +42,7 @@ struct Worker {
 }
 
 impl KvClients {
-    pub fn start(
+    pub(crate) fn start(
         endpoints: &Endpoints,
         starts: &[Arc<AtomicU64>],
         recorder: &Arc<Recorder>,
@@ -65,7 +65,7 @@ impl KvClients {
     }
 
     /// Stops the clients, and returns their completed calls.
-    pub async fn stop(self) -> anyhow::Result<Vec<Call>> {
+    pub(crate) async fn stop(self) -> anyhow::Result<Vec<Call>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut calls = Vec::new();
         for task in self.tasks {

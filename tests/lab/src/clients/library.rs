@@ -35,7 +35,7 @@ use anyhow::{Context, bail};
 use crate::hosts::pki::ROOT;
 use crate::hosts::site::Site;
 
-pub struct Library {
+pub(crate) struct Library {
     name: &'static str,
     process: Child,
     log: PathBuf,
@@ -43,7 +43,11 @@ pub struct Library {
 
 impl Library {
     /// Sends each report with the time of its arrival.
-    pub fn start(site: &Site, name: &'static str, reports: Sender<(Instant, String)>) -> anyhow::Result<Library> {
+    pub(crate) fn start(
+        site: &Site,
+        name: &'static str,
+        reports: Sender<(Instant, String)>,
+    ) -> anyhow::Result<Library> {
         let log = site.dir.join(format!("{name}.log"));
         let mut process = Command::new(site.trial.paths.clients.join(name))
             // gRPC would obey the caller's proxy settings.
@@ -70,13 +74,13 @@ impl Library {
     }
 
     /// Ignores errors, which [`Self::check_running`] explains better.
-    pub fn send(&mut self, line: &str) {
+    pub(crate) fn send(&mut self, line: &str) {
         if let Some(input) = &mut self.process.stdin {
             let _ = input.write_all(format!("{line}\n").as_bytes());
         }
     }
 
-    pub fn check_running(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
         if let Some(status) = self.process.try_wait()? {
             let log = std::fs::read(&self.log)?;
             let end = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]);

@@ -25,13 +25,13 @@ const FIRST_BULK_KEY: u32 = 10_000_000;
 const BULK_KEYS: u64 = 2048;
 const BULK_WRITERS_PER_MEMBER: u32 = 48;
 /// The client number of the probe.
-pub const PROBE: u32 = 0;
+pub(crate) const PROBE: u32 = 0;
 /// The client numbers of the workers that use the proxy.
-pub const PROXIED: [u32; 2] = [900, 901];
+pub(crate) const PROXIED: [u32; 2] = [900, 901];
 const FIRST_BULK_WRITER: u32 = 1000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct LoadConfig {
+pub(crate) struct LoadConfig {
     pub workers: u32,
     /// Additional workers whose clients retry and fail over between members.
     pub failover_workers: u32,
@@ -46,7 +46,7 @@ pub struct LoadConfig {
 }
 
 /// The running workers and the probe.
-pub struct Load {
+pub(crate) struct Load {
     pub recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
     round: Arc<AtomicU32>,
@@ -66,7 +66,7 @@ struct Worker {
 }
 
 impl Load {
-    pub fn start(endpoints: &Endpoints, recorder: Arc<Recorder>, config: LoadConfig) -> Load {
+    pub(crate) fn start(endpoints: &Endpoints, recorder: Arc<Recorder>, config: LoadConfig) -> Load {
         let mut load = Load {
             recorder,
             stop: Arc::default(),
@@ -120,12 +120,12 @@ impl Load {
     }
 
     /// Switches to a new set of hot keys.
-    pub fn next_round(&self) {
+    pub(crate) fn next_round(&self) {
         self.round.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Stops and waits until every call has an outcome. It passes on a worker's panic.
-    pub async fn stop(self) -> Arc<Recorder> {
+    pub(crate) async fn stop(self) -> Arc<Recorder> {
         self.stop.store(true, Ordering::Relaxed);
         self.tasks.join_all().await;
         self.recorder

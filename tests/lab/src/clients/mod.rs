@@ -5,14 +5,14 @@
 //! - Other libraries run in their own languages, each as a `library` process. A `session` is one of them on one of the
 //!   `routes`, and counts its harm. `sessions` drives them all, and `source` writes their events.
 
-pub mod history;
-pub mod kv_clients;
+pub(crate) mod history;
+pub(crate) mod kv_clients;
 mod library;
-pub mod load;
-pub mod proxy;
-pub mod recorder;
-pub mod routes;
+pub(crate) mod load;
+pub(crate) mod proxy;
+pub(crate) mod recorder;
+pub(crate) mod routes;
 mod session;
-pub mod sessions;
+pub(crate) mod sessions;
 mod source;
-pub mod watchers;
+pub(crate) mod watchers;

@@ -15,13 +15,13 @@ use crate::hosts::site::Site;
 /// The test has its own network namespace.
 const ADDRESS: &str = "127.0.0.1:23790";
 
-pub struct Proxy {
+pub(crate) struct Proxy {
     process: Member,
     client: Client,
 }
 
 impl Proxy {
-    pub fn start(site: &Site) -> anyhow::Result<Proxy> {
+    pub(crate) fn start(site: &Site) -> anyhow::Result<Proxy> {
         let (pki, urls) = (
             site.dir.join("pki"),
             site.all_hosts().into_iter().map(|host| site.profile().client_url(host)),
@@ -54,7 +54,7 @@ impl Proxy {
         Ok(Proxy { process, client })
     }
 
-    pub fn endpoints(&self, site: &Site) -> Endpoints {
+    pub(crate) fn endpoints(&self, site: &Site) -> Endpoints {
         Endpoints {
             proxy: Some(self.client.clone()),
             ..site.application_endpoints()
@@ -62,7 +62,7 @@ impl Proxy {
     }
 
     /// The checks of the history would also pass without a call through the proxy.
-    pub fn check(&mut self, operations: &[Operation]) -> anyhow::Result<()> {
+    pub(crate) fn check(&mut self, operations: &[Operation]) -> anyhow::Result<()> {
         let count = operations
             .iter()
             .filter(|it| PROXIED.contains(&it.client) && it.done.is_some())

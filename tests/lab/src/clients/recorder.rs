@@ -15,15 +15,15 @@ use sim::checkers::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Se
 
 /// All keys begin with this.
 const PREFIX: &str = "f/";
-pub const RANGE: (&[u8], &[u8]) = (b"f/", b"f0");
+pub(crate) const RANGE: (&[u8], &[u8]) = (b"f/", b"f0");
 /// The probe writes the keys below this number.
-pub const PROBE_KEYS: u32 = 64;
+pub(crate) const PROBE_KEYS: u32 = 64;
 
 /// Begins the message of each error that this module finds in a successful response.
 const MALFORMED: &str = "received ";
 
 /// The operations of all clients, and statistics about them.
-pub struct Recorder {
+pub(crate) struct Recorder {
     epoch: Instant,
     operations: Mutex<Vec<Operation>>,
     next_value: AtomicU64,
@@ -39,7 +39,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn new(value_bytes: usize) -> Recorder {
+    pub(crate) fn new(value_bytes: usize) -> Recorder {
         Recorder {
             epoch: Instant::now(),
             operations: Mutex::default(),
@@ -52,36 +52,36 @@ impl Recorder {
         }
     }
 
-    pub fn now(&self) -> Nanos {
+    pub(crate) fn now(&self) -> Nanos {
         u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    pub fn new_value(&self) -> Value {
+    pub(crate) fn new_value(&self) -> Value {
         Value(self.next_value.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Acknowledged writes so far.
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
     /// Counts the failed calls of the clients that `is_selected` accepts.
-    pub fn failed(&self, is_selected: impl Fn(u32) -> bool) -> usize {
+    pub(crate) fn failed(&self, is_selected: impl Fn(u32) -> bool) -> usize {
         let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         failed.iter().filter(|client| is_selected(**client)).count()
     }
 
     /// # Errors
     /// A response was malformed, or held a key or value that no client wrote.
-    pub fn check_responses(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_responses(&self) -> anyhow::Result<()> {
         self.malformed.get().map_or(Ok(()), |what| Err(anyhow::anyhow!("{what}")))
     }
 
-    pub fn operations(&self) -> Vec<Operation> {
+    pub(crate) fn operations(&self) -> Vec<Operation> {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn push(&self, operation: Operation) {
+    pub(crate) fn push(&self, operation: Operation) {
         if operation.done.is_some_and(|done| done.answer.is_write()) {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
@@ -89,7 +89,13 @@ impl Recorder {
     }
 
     /// Performs and records an operation. Returns `None`, and records no operation, if it certainly had no effect.
-    pub async fn perform(&self, connection: &Client, client: u32, key: Key, action: Action) -> Option<Operation> {
+    pub(crate) async fn perform(
+        &self,
+        connection: &Client,
+        client: u32,
+        key: Key,
+        action: Action,
+    ) -> Option<Operation> {
         let call = self.now();
         let result = self.send(connection, key, action).await;
         let at = self.now();
@@ -198,7 +204,7 @@ impl Recorder {
 
     /// Reads all keys in one linearizable range, and records a read of each key that any operation has used. Returns
     /// the revision and the keys that exist.
-    pub async fn read_all(&self, connection: &Client, client: u32) -> Result<(i64, Vec<(Key, Seen)>), Status> {
+    pub(crate) async fn read_all(&self, connection: &Client, client: u32) -> Result<(i64, Vec<(Key, Seen)>), Status> {
         let mut keys: Vec<Key> = self.operations().iter().map(|operation| operation.key).collect();
         keys.sort_unstable();
         keys.dedup();
@@ -256,7 +262,7 @@ fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, Status> {
         .ok_or_else(|| unexpected("a response without a header"))
 }
 
-pub fn parse_key(kv: &KeyValue) -> Result<Key, Status> {
+pub(crate) fn parse_key(kv: &KeyValue) -> Result<Key, Status> {
     let text = std::str::from_utf8(&kv.key).ok().and_then(|text| text.strip_prefix(PREFIX));
     text.and_then(|text| text.parse().ok())
         .map(Key)
@@ -264,7 +270,7 @@ pub fn parse_key(kv: &KeyValue) -> Result<Key, Status> {
 }
 
 /// Parses the number before the padding.
-pub fn parse_value(kv: &KeyValue) -> Result<Value, Status> {
+pub(crate) fn parse_value(kv: &KeyValue) -> Result<Value, Status> {
     let parts = std::str::from_utf8(&kv.value).ok().and_then(|text| text.split_once('.'));
     match parts.map(|(number, padding)| (number.parse(), padding)) {
         Some((Ok(number), padding)) if padding.bytes().all(|byte| byte == b'x') => Ok(Value(number)),

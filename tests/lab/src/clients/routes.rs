@@ -13,7 +13,7 @@ use crate::hosts::profile::Profile;
 use crate::hosts::site::Site;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Route {
+pub(crate) struct Route {
     pub name: &'static str,
     /// The command that `tests/lab/clients/install` provides.
     pub library: &'static str,
@@ -88,12 +88,12 @@ const ROUTES: &[Route] = &[
 
 /// Each route has a subnet of its own, because Quorate recognizes clients by their address, and not every library can
 /// bind one. So each member has an address in that subnet, and the kernel picks the matching source.
-pub fn addresses(host: u8) -> impl Iterator<Item = Ipv4Addr> {
+pub(crate) fn addresses(host: u8) -> impl Iterator<Item = Ipv4Addr> {
     (1..=ROUTES.len() as u8).map(move |subnet| Ipv4Addr::new(10, 77, subnet, host))
 }
 
 /// Where a session connects to.
-pub struct Entrance {
+pub(crate) struct Entrance {
     pub endpoints: Vec<String>,
     /// The number of members that its streams can reach.
     pub members: usize,
@@ -101,23 +101,23 @@ pub struct Entrance {
 }
 
 impl Route {
-    pub fn all() -> impl Iterator<Item = Route> {
+    pub(crate) fn all() -> impl Iterator<Item = Route> {
         ROUTES.iter().copied()
     }
 
-    pub fn named(name: &str) -> anyhow::Result<Route> {
+    pub(crate) fn named(name: &str) -> anyhow::Result<Route> {
         let names = || Route::all().map(|route| route.name).collect::<Vec<_>>().join(", ");
         let found = Route::all().find(|route| route.name == name);
         found.with_context(|| format!("unknown client {name:?}; there are {}", names()))
     }
 
-    pub fn supports(&self, profile: Profile) -> bool {
+    pub(crate) fn supports(&self, profile: Profile) -> bool {
         let is_ours = matches!(self.proxy, None | Some(Proxy::Grpc | Proxy::Gateway));
         profile == Profile::Plain || is_ours && ["clientv3", "etcdctl"].contains(&self.library)
     }
 
     /// Whether its library resumes a watch without a gap or a repeat.
-    pub fn resumes_exactly(&self) -> bool {
+    pub(crate) fn resumes_exactly(&self) -> bool {
         ["clientv3", "etcdctl"].contains(&self.library)
     }
 
@@ -126,7 +126,7 @@ impl Route {
     }
 
     /// Adds the route's subnet, and starts its proxy.
-    pub fn open(&self, site: &Site, target: u8) -> anyhow::Result<Entrance> {
+    pub(crate) fn open(&self, site: &Site, target: u8) -> anyhow::Result<Entrance> {
         let address = |host: u8| addresses(host).nth(self.index()).expect("one for each route");
         command("ip", &["address", "add", &format!("{}/24", address(100)), "dev", "q100"])?;
         let mut hosts = Vec::from_iter(site.roster());

@@ -36,7 +36,7 @@ impl Stream {
     }
 }
 
-pub struct Session {
+pub(crate) struct Session {
     pub route: Route,
     pub is_open: bool,
     calls: Vec<Call>,
@@ -49,7 +49,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(route: Route) -> Session {
+    pub(crate) fn new(route: Route) -> Session {
         Session {
             route,
             is_open: false,
@@ -61,7 +61,7 @@ impl Session {
         }
     }
 
-    pub fn receive(&mut self, report: &str, now: Time) -> anyhow::Result<()> {
+    pub(crate) fn receive(&mut self, report: &str, now: Time) -> anyhow::Result<()> {
         let (kind, arguments) = report.split_once(' ').unwrap_or((report, ""));
         let (subject, detail) = arguments.split_once(' ').unwrap_or((arguments, ""));
         match kind {
@@ -102,13 +102,13 @@ impl Session {
         Ok(())
     }
 
-    pub fn end_stream(&mut self, name: &str, reason: &str) {
+    pub(crate) fn end_stream(&mut self, name: &str, reason: &str) {
         if !std::mem::replace(&mut self.streams.entry(name.to_owned()).or_default().has_ended, true) {
             self.harm.count(Kind::EndedStreams, format!("{name}: {reason}"));
         }
     }
 
-    pub fn lose_lease(&mut self, id: i64, reason: &str) {
+    pub(crate) fn lose_lease(&mut self, id: i64, reason: &str) {
         if self.leases.contains(&id) {
             self.leases.retain(|other| *other != id);
             self.harm.count(Kind::LostLeases, reason.to_owned());
@@ -116,7 +116,7 @@ impl Session {
     }
 
     /// The command for its next call, if that is due. Calls keep their rate, whether or not earlier ones have ended.
-    pub fn next_call(&mut self, since: Time, now: Time) -> Option<String> {
+    pub(crate) fn next_call(&mut self, since: Time, now: Time) -> Option<String> {
         let number = self.calls.len();
         if now < since + Duration::from_secs(number as u64) / self.route.rate {
             return None;
@@ -132,7 +132,7 @@ impl Session {
     }
 
     /// Whether a call of each method has succeeded that started after this time.
-    pub fn has_worked_since(&self, since: Time) -> bool {
+    pub(crate) fn has_worked_since(&self, since: Time) -> bool {
         let successes = self.calls.iter().filter(|call| call.start > since && call.error.is_empty());
         self.route
             .methods
@@ -140,12 +140,12 @@ impl Session {
             .all(|method| successes.clone().any(|call| call.method == *method))
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.calls.iter().all(|call| call.end.is_some())
     }
 
     /// The open streams that have not delivered the last event of their source.
-    pub fn streams_behind(&self, source: &Source) -> Vec<String> {
+    pub(crate) fn streams_behind(&self, source: &Source) -> Vec<String> {
         let is_behind =
             |stream: &Stream| !stream.has_ended && stream.position_at(Time::MAX) < source.position(&stream.source);
         self.streams
@@ -156,7 +156,12 @@ impl Session {
     }
 
     /// Counts the calls that ended after the first fault began. `since_fault` gives the age of the latest fault.
-    pub fn count_calls(&mut self, faults: &Range<Time>, source: &Source, since_fault: impl Fn(Time) -> Duration) {
+    pub(crate) fn count_calls(
+        &mut self,
+        faults: &Range<Time>,
+        source: &Source,
+        since_fault: impl Fn(Time) -> Duration,
+    ) {
         let calls = || self.calls.iter().filter(|call| call.end.is_none_or(|end| end >= faults.start));
         for call in calls() {
             self.harm.calls += 1;

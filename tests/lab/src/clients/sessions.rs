@@ -31,7 +31,7 @@ const AFTERMATH: Duration = Duration::from_secs(7);
 const MAX_HEALTHY_SYNC_SECONDS: f64 = 0.015;
 const WAL_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 
-pub struct Sessions<'a> {
+pub(crate) struct Sessions<'a> {
     site: &'a Site,
     libraries: BTreeMap<&'static str, Library>,
     reports: Receiver<(Instant, String)>,
@@ -44,7 +44,7 @@ pub struct Sessions<'a> {
 
 impl<'a> Sessions<'a> {
     /// `target` is the member that the first fault will hit.
-    pub fn open(site: &'a Site, target: u8) -> anyhow::Result<Sessions<'a>> {
+    pub(crate) fn open(site: &'a Site, target: u8) -> anyhow::Result<Sessions<'a>> {
         let (sender, reports) = channel();
         let mut this = Sessions {
             site,
@@ -73,7 +73,7 @@ impl<'a> Sessions<'a> {
     }
 
     /// Returns once every session has worked, without harm and under this leader.
-    pub fn warm_up(&mut self, history: &History, leader: Option<u8>) -> anyhow::Result<()> {
+    pub(crate) fn warm_up(&mut self, history: &History, leader: Option<u8>) -> anyhow::Result<()> {
         let site = self.site;
         self.require("open their streams", |session, _| session.is_open)?;
         let mut revision = 0;
@@ -102,7 +102,7 @@ impl<'a> Sessions<'a> {
     }
 
     /// Fails for what no lack of CPU time explains, so that the trial is not simply repeated.
-    pub fn check_defects(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn check_defects(&mut self) -> anyhow::Result<()> {
         ensure!(self.proxies.iter_mut().all(Member::is_running), "a proxy has exited");
         if let Some(wrong) = self.wrong_responses().next() {
             anyhow::bail!(wrong);
@@ -115,13 +115,13 @@ impl<'a> Sessions<'a> {
     }
 
     /// No fault excuses these, and no comparison.
-    pub fn wrong_responses(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn wrong_responses(&self) -> impl Iterator<Item = String> {
         let describe =
             |session: &Session| Some(format!("safety: {}, {}", session.route.name, session.wrong_response.as_ref()?));
         self.sessions.iter().filter_map(describe)
     }
 
-    pub fn count_harm(
+    pub(crate) fn count_harm(
         &mut self,
         run_faults: impl FnOnce() -> anyhow::Result<()> + Send,
     ) -> anyhow::Result<BTreeMap<String, Harm>> {
@@ -217,7 +217,7 @@ impl<'a> Sessions<'a> {
     }
 
     /// Says so if the members have lacked CPU time, which is a fault of its own.
-    pub fn overload(&self) -> Option<String> {
+    pub(crate) fn overload(&self) -> Option<String> {
         if self.site.journal().spans.iter().any(|span| span.effect == Effect::MachineStall) {
             return Some("the machine has stalled".to_owned());
         }

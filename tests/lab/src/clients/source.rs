@@ -5,15 +5,15 @@ use api::pb::etcdserverpb as pb;
 use crate::hosts::journal::Time;
 use crate::hosts::site::Site;
 
-pub const TICK: &str = "tick";
-pub const QUIET: &str = "quiet";
-pub const ELECTION: &str = "election";
+pub(crate) const TICK: &str = "tick";
+pub(crate) const QUIET: &str = "quiet";
+pub(crate) const ELECTION: &str = "election";
 /// Node's library adds the prefix `election/` to a name.
 const CANDIDATE: &str = "election/e/1";
 
 /// Each write proclaims the next value. All but the first also change the key [`TICK`].
 #[derive(Default)]
-pub struct Source {
+pub(crate) struct Source {
     /// When each write was acknowledged.
     written: Vec<Time>,
     quiet_version: usize,
@@ -22,7 +22,7 @@ pub struct Source {
 impl Source {
     /// It can be repeated after a timeout, because the comparison keeps an earlier attempt from being applied twice.
     /// Returns the revision.
-    pub fn try_write(&mut self, site: &Site, keys: &[&str]) -> anyhow::Result<i64> {
+    pub(crate) fn try_write(&mut self, site: &Site, keys: &[&str]) -> anyhow::Result<i64> {
         let put = |key: &str, value: String| pb::RequestOp {
             request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
                 key: key.to_owned().into(),
@@ -48,12 +48,12 @@ impl Source {
         Ok(response.header.unwrap_or_default().revision)
     }
 
-    pub fn write(&mut self, site: &Site, keys: &[&str]) -> anyhow::Result<i64> {
+    pub(crate) fn write(&mut self, site: &Site, keys: &[&str]) -> anyhow::Result<i64> {
         site.retry("an event to be written", || self.try_write(site, keys))
     }
 
     /// The number of the last event for streams of this source.
-    pub fn position(&self, source: &str) -> usize {
+    pub(crate) fn position(&self, source: &str) -> usize {
         match source {
             TICK => self.written.len() - 1,
             QUIET => self.quiet_version,
@@ -62,7 +62,7 @@ impl Source {
     }
 
     /// When each version of the key [`TICK`] was written.
-    pub fn ticks(&self) -> impl DoubleEndedIterator<Item = (usize, Time)> {
+    pub(crate) fn ticks(&self) -> impl DoubleEndedIterator<Item = (usize, Time)> {
         self.written.iter().copied().enumerate().skip(1)
     }
 }

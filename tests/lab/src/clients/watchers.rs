@@ -19,7 +19,7 @@ use super::history::History;
 use super::recorder::{RANGE, Recorder, parse_key, parse_value};
 use crate::hosts::endpoints::Endpoints;
 
-pub struct Watchers {
+pub(crate) struct Watchers {
     first: i64,
     watchers: Vec<(JoinHandle<()>, Arc<Observed>)>,
 }
@@ -48,7 +48,7 @@ struct Watcher {
 
 impl Watchers {
     /// Watches all keys, and checks every response against `history`.
-    pub fn for_all_keys(
+    pub(crate) fn for_all_keys(
         endpoints: &Endpoints,
         recorder: &Arc<Recorder>,
         history: &Arc<History>,
@@ -66,7 +66,7 @@ impl Watchers {
     }
 
     /// Watches only the keys that [`Recorder`] writes, from revision `first`.
-    pub fn for_recorded_keys(endpoints: &Endpoints, first: i64) -> Watchers {
+    pub(crate) fn for_recorded_keys(endpoints: &Endpoints, first: i64) -> Watchers {
         Watchers::start(endpoints, &None, |_| pb::WatchCreateRequest {
             key: RANGE.0.into(),
             range_end: RANGE.1.into(),
@@ -107,7 +107,7 @@ impl Watchers {
 
     /// # Errors
     /// A watcher has received a response that no server may send.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         match self.watchers.iter().find_map(|(_, observed)| observed.violation.get()) {
             Some(violation) => bail!("{violation:#}"),
             None => Ok(()),
@@ -115,7 +115,7 @@ impl Watchers {
     }
 
     /// Waits until every watcher has reached the final revision `last`, and returns their events.
-    pub async fn wait_for_revision(&self, last: i64, timeout: Duration) -> anyhow::Result<Vec<Watch>> {
+    pub(crate) async fn wait_for_revision(&self, last: i64, timeout: Duration) -> anyhow::Result<Vec<Watch>> {
         let started = Instant::now();
         let mut watches = Vec::new();
         for (task, observed) in &self.watchers {

@@ -3,12 +3,12 @@
 use anyhow::bail;
 use testkit::dns;
 
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
   faults dns ADDRESS DOMAIN HOST...
                       serve SRV records for peers (port 2380) and clients (port 2379) until killed
 ";
 
-pub fn run(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<std::convert::Infallible> {
+pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<std::convert::Infallible> {
     let (Some(address), Some(domain)) = (arguments.next(), arguments.next()) else {
         bail!("usage:\n{HELP}");
     };

@@ -1,4 +1,4 @@
 //! Commands for the suites that operate their own clusters.
 
-pub mod dns;
-pub mod writer;
+pub(crate) mod dns;
+pub(crate) mod writer;

@@ -24,7 +24,7 @@ use crate::clients::recorder::{RANGE, Recorder};
 use crate::clients::watchers::Watchers;
 use crate::hosts::endpoints::{Credentials, Endpoints, tls_from_files};
 
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
   faults writer --cacert FILE --cert FILE --key FILE URL...
                       write continuously to an existing cluster, and read commands from stdin: `judge` (check the
                       history), `rest` (pause writes) or `restored REVISION` (check a snapshot restore)
@@ -43,7 +43,7 @@ const LOAD: LoadConfig = LoadConfig {
     seed: 1,
 };
 
-pub async fn run(arguments: impl Iterator<Item = String>) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(arguments: impl Iterator<Item = String>) -> anyhow::Result<ExitCode> {
     let endpoints = parse_endpoints(arguments)?;
     let mut all_passed = true;
     let (mut recorder, mut watchers) = start_history(&endpoints).await?;

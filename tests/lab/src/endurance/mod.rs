@@ -29,7 +29,7 @@ const CHECK_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Random {
+pub(crate) struct Random {
     /// For how many seconds each window starts faults.
     pub window: u64,
     /// The run ends after this many windows, or before one that would end after this many minutes.
@@ -64,7 +64,7 @@ struct Run<'a> {
     outcome: Outcome,
 }
 
-pub fn run(trial: &Trial, dir: &Path) -> anyhow::Result<Outcome> {
+pub(crate) fn run(trial: &Trial, dir: &Path) -> anyhow::Result<Outcome> {
     let random = trial.scenario.random.as_ref().context("no random schedule")?;
     let saved = Progress::load(dir)?;
     let is_new = saved.is_none();

@@ -41,7 +41,7 @@ const BASIC_KINDS: [Kind; 12] = [
 /// Chooses some of `kinds`, and returns their steps in the order of time.
 ///
 /// A window with few kinds repeats their combinations often, which one with all kinds would rarely reach.
-pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
+pub(crate) fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     let mut rng = SimRng::new(SimRng::new(seed).next_u64() ^ window);
     let percent = if kinds.len() < 8 { 100 } else { rng.between(40, 80) };
     let chosen: Vec<Kind> = kinds

@@ -16,7 +16,7 @@ use crate::hosts::journal::{Effect, Event, Journal, Span, Time};
 const FILE: &str = "progress.json";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub next_window: u64,
     /// The history of an interrupted window is lost, so nothing could be checked against it.
     pub is_in_window: bool,
@@ -27,7 +27,7 @@ pub struct Progress {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Totals {
+pub(crate) struct Totals {
     pub faults: u64,
     /// Faults during which another one was in place.
     pub overlapping: u64,
@@ -42,7 +42,7 @@ pub struct Totals {
 }
 
 impl Progress {
-    pub fn load(dir: &Path) -> anyhow::Result<Option<Progress>> {
+    pub(crate) fn load(dir: &Path) -> anyhow::Result<Option<Progress>> {
         let path = dir.join(FILE);
         if !path.exists() {
             return Ok(None);
@@ -58,14 +58,14 @@ impl Progress {
         Ok(Some(progress))
     }
 
-    pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn save(&self, dir: &Path) -> anyhow::Result<()> {
         Ok(std::fs::write(dir.join(FILE), serde_json::to_vec_pretty(self)?)?)
     }
 }
 
 impl Totals {
     /// Counts the journal's entries from `from` on.
-    pub fn count(&mut self, journal: &Journal, from: Time) {
+    pub(crate) fn count(&mut self, journal: &Journal, from: Time) {
         let spans = || journal.spans.iter().filter(|span| span.from >= from);
         let faults: Vec<&Span> = spans().filter(|span| span.kind.is_some_and(|kind| kind.is_fault())).collect();
         for fault in &faults {

@@ -4,7 +4,7 @@ use anyhow::Context;
 
 /// How a random schedule draws a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Draw {
+pub(crate) enum Draw {
     /// With this weight among the faults of a window.
     Fault(u64),
     /// With this mean time between two runs, in seconds.
@@ -16,7 +16,7 @@ pub enum Draw {
 macro_rules! catalogue {
     ($($kind:ident $name:literal $draw:expr, $help:literal;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Kind { $(#[doc = $help] $kind),* }
+        pub(crate) enum Kind { $(#[doc = $help] $kind),* }
 
         const ROWS: &[(Kind, &str, Draw, &str)] = &[$((Kind::$kind, $name, $draw, $help)),*];
     };
@@ -94,42 +94,42 @@ catalogue! {
 }
 
 impl Kind {
-    pub fn all() -> impl Iterator<Item = Kind> {
+    pub(crate) fn all() -> impl Iterator<Item = Kind> {
         ROWS.iter().map(|(kind, ..)| *kind)
     }
 
     /// Those that a random schedule draws.
-    pub fn random() -> impl Iterator<Item = Kind> {
+    pub(crate) fn random() -> impl Iterator<Item = Kind> {
         Kind::all().filter(|kind| kind.draw() != Never)
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         ROWS[self as usize].1
     }
 
-    pub fn draw(self) -> Draw {
+    pub(crate) fn draw(self) -> Draw {
         ROWS[self as usize].2
     }
 
-    pub fn from_name(name: &str) -> anyhow::Result<Kind> {
+    pub(crate) fn from_name(name: &str) -> anyhow::Result<Kind> {
         let found = Kind::all().find(|kind| kind.name() == name);
         found.with_context(|| format!("unknown step {name:?}; faults --help lists them"))
     }
 
-    pub fn is_fault(self) -> bool {
+    pub(crate) fn is_fault(self) -> bool {
         matches!(self.draw(), Fault(_))
     }
 
-    pub fn is_procedure(self) -> bool {
+    pub(crate) fn is_procedure(self) -> bool {
         matches!(self.draw(), Procedure(_))
     }
 
-    pub fn impairs_links(self) -> bool {
+    pub(crate) fn impairs_links(self) -> bool {
         super::links::shape(self).is_some()
     }
 
     /// Whether it needs the volumes, the RBAC, the backup or the spare host of the profile `healing`.
-    pub fn needs_healing(self) -> bool {
+    pub(crate) fn needs_healing(self) -> bool {
         let is_within = |first: Kind, last: Kind| (first as usize..=last as usize).contains(&(self as usize));
         is_within(Kind::PowerLoss, Kind::ReusedAddress)
             || is_within(Kind::FullDisk, Kind::LateVolume)
@@ -137,6 +137,6 @@ impl Kind {
     }
 }
 
-pub fn help() -> String {
+pub(crate) fn help() -> String {
     ROWS.iter().map(|(_, name, _, help)| format!("  {name:22}{help}\n")).collect()
 }

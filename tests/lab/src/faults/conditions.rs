@@ -18,7 +18,7 @@ use crate::hosts::site::{OpenSpan, Part, lock};
 const UNUSED_HOST: u8 = 9;
 const LONG_TIMEOUT: Option<Duration> = Some(Duration::from_secs(30));
 
-pub fn put(key: impl Into<String>, value_bytes: usize) -> pb::PutRequest {
+pub(crate) fn put(key: impl Into<String>, value_bytes: usize) -> pb::PutRequest {
     pb::PutRequest {
         key: key.into().into(),
         value: vec![b'x'; value_bytes].into(),
@@ -27,7 +27,7 @@ pub fn put(key: impl Into<String>, value_bytes: usize) -> pb::PutRequest {
 }
 
 impl Injection<'_> {
-    pub fn cause_condition(&self) -> anyhow::Result<()> {
+    pub(crate) fn cause_condition(&self) -> anyhow::Result<()> {
         let (site, host) = (self.site, self.target());
         let span = self.begin(Span::new(Effect::None, &[host]));
         match self.step.kind {

@@ -13,7 +13,7 @@ use crate::hosts::journal::{Effect, Span};
 
 impl Injection<'_> {
     /// As a busy hypervisor does. A real hog would also starve the other trials.
-    pub fn starve_cpu(&self) -> anyhow::Result<()> {
+    pub(crate) fn starve_cpu(&self) -> anyhow::Result<()> {
         let (site, host) = (self.site, self.target());
         let _span = self.begin(Span::new(Effect::Frozen, &[host]));
         self.hold_repeating(1, Duration::from_millis(30), || {
@@ -24,7 +24,7 @@ impl Injection<'_> {
         Ok(())
     }
 
-    pub fn throttle_cpu(&self) -> anyhow::Result<()> {
+    pub(crate) fn throttle_cpu(&self) -> anyhow::Result<()> {
         let (site, host) = (self.site, self.target());
         let (parent, file, limit) = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
             ("/sys/fs/cgroup", "cpu.max", "2000 100000")
@@ -51,7 +51,7 @@ impl Injection<'_> {
         Ok(limited?)
     }
 
-    pub fn occupy_cpus(&self) -> anyhow::Result<()> {
+    pub(crate) fn occupy_cpus(&self) -> anyhow::Result<()> {
         let _span = self.begin(Span::new(Effect::None, &[]));
         self.hold_repeating(
             2 * std::thread::available_parallelism()?.get(),

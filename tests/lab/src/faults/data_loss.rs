@@ -23,10 +23,10 @@ use crate::hosts::tools::LASTING_KEYS;
 const WAL_TAIL_BYTES: u64 = 1 << 20;
 
 /// Counts one member in [`Site::endangered`] until it is dropped.
-pub struct Endangered<'a>(&'a Site);
+pub(crate) struct Endangered<'a>(&'a Site);
 
 impl Endangered<'_> {
-    pub fn try_add(site: &Site) -> Option<Endangered<'_>> {
+    pub(crate) fn try_add(site: &Site) -> Option<Endangered<'_>> {
         let mut count = lock(&site.endangered);
         if *count == site.scenario().size() / 2 {
             return None;
@@ -43,7 +43,7 @@ impl Drop for Endangered<'_> {
 }
 
 impl Injection<'_> {
-    pub fn destroy_data(mut self) -> anyhow::Result<()> {
+    pub(crate) fn destroy_data(mut self) -> anyhow::Result<()> {
         let site = self.site;
         let Some(_endangered) = Endangered::try_add(site) else {
             return Ok(());

@@ -11,7 +11,7 @@ use crate::hosts::site::Site;
 const PAGE_BYTES: u64 = 4096;
 
 /// The WAL segments of a data directory, the oldest first.
-pub fn wal_segments(data: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn wal_segments(data: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(data.join("member/wal"))?.flatten().map(|entry| entry.path());
     let mut segments: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|it| it == "wal")).collect();
     segments.sort();
@@ -19,13 +19,13 @@ pub fn wal_segments(data: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The length of a file without its trailing zeros, but at least 1.
-pub fn used_bytes(path: &Path) -> io::Result<u64> {
+pub(crate) fn used_bytes(path: &Path) -> io::Result<u64> {
     let last = fs::read(path)?.iter().rposition(|byte| *byte != 0);
     Ok(last.map_or(1, |last| last as u64 + 1))
 }
 
 /// Deletes a file, or damages it at the offset `at`. Returns what it did.
-pub fn corrupt(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static str> {
+pub(crate) fn corrupt(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static str> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     match rng.below(8) {
         0 => file.set_len(at).map(|()| "truncated"),
@@ -37,7 +37,7 @@ pub fn corrupt(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static st
     }
 }
 
-pub fn flip_bit(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static str> {
+pub(crate) fn flip_bit(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static str> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     let mut byte = [0];
     file.read_exact_at(&mut byte, at)?;
@@ -45,20 +45,20 @@ pub fn flip_bit(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static s
 }
 
 /// Removes the files that a repair has set aside, which allows another repair.
-pub fn allow_next_repair(data: &Path) -> io::Result<()> {
+pub(crate) fn allow_next_repair(data: &Path) -> io::Result<()> {
     let aside = [data.join("member/damaged"), data.join("member/wal/damaged")];
     aside.iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all)
 }
 
 /// Follows a member's scrubs, to tell when a whole pass has found no damage.
 #[derive(Default)]
-pub struct Scrubs {
+pub(crate) struct Scrubs {
     first_count: Option<f64>,
 }
 
 impl Scrubs {
     /// Whether the member votes, and has passed a scrub that began after the first call. It blocks.
-    pub fn is_intact(&mut self, site: &Site, host: u8) -> bool {
+    pub(crate) fn is_intact(&mut self, site: &Site, host: u8) -> bool {
         let metrics = site.metrics(host);
         let values = |name| metrics.values(name);
         let is_well = values("etcd_server_has_leader").eq([1.0])

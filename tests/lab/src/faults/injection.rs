@@ -22,7 +22,7 @@ use crate::hosts::site::{Claim, OpenSpan, Part, Site};
 const AIM_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// One step of the schedule, while it runs.
-pub struct Injection<'a> {
+pub(crate) struct Injection<'a> {
     pub site: &'a Site,
     pub history: &'a History,
     pub step: Step,
@@ -37,7 +37,7 @@ pub struct Injection<'a> {
 
 impl<'a> Injection<'a> {
     /// Chooses the targets, which can take until a member is busy.
-    pub fn aim(
+    pub(crate) fn aim(
         site: &'a Site,
         history: &'a History,
         step: Step,
@@ -72,26 +72,26 @@ impl<'a> Injection<'a> {
     }
 
     /// The member that this step will hit, unless the leader changes before.
-    pub fn first_target(site: &Site, step: Step) -> u8 {
+    pub(crate) fn first_target(site: &Site, step: Step) -> u8 {
         Injection::aim(site, &History::default(), step, Time::ZERO, &|| {}).target()
     }
 
-    pub fn target(&self) -> u8 {
+    pub(crate) fn target(&self) -> u8 {
         self.targets[0]
     }
 
-    pub fn amount_between(&mut self, lowest: u64, highest: u64) -> u32 {
+    pub(crate) fn amount_between(&mut self, lowest: u64, highest: u64) -> u32 {
         self.step.amount.unwrap_or(self.rng.between(lowest, highest) as u32)
     }
 
     /// Claims the parts of the first target that is suitable, and on which they are free.
-    pub fn claim_target(&self, parts: &[Part], is_suitable: impl Fn(u8) -> bool) -> Option<(u8, Claim<'a>)> {
+    pub(crate) fn claim_target(&self, parts: &[Part], is_suitable: impl Fn(u8) -> bool) -> Option<(u8, Claim<'a>)> {
         let claim = |host: &u8| Some((*host, self.site.try_claim(*host, parts)?));
         self.targets.iter().filter_map(claim).find(|(host, _)| is_suitable(*host))
     }
 
     /// Begins the span that stands for this step.
-    pub fn begin(&self, span: Span) -> OpenSpan<'a> {
+    pub(crate) fn begin(&self, span: Span) -> OpenSpan<'a> {
         let detail = if self.is_aimed && span.touches(self.targets[0]) {
             AIMED
         } else {
@@ -109,13 +109,13 @@ impl<'a> Injection<'a> {
         self.step.duration.min(until_the_end + Duration::from_secs(1))
     }
 
-    pub fn hold(&self) {
+    pub(crate) fn hold(&self) {
         self.site.sleep(self.remaining());
         (self.before_healing)();
     }
 
     /// Holds the fault while each of some threads repeats an action, with a pause after it.
-    pub fn hold_repeating(&self, threads: usize, pause: Duration, action: impl Fn() + Sync) {
+    pub(crate) fn hold_repeating(&self, threads: usize, pause: Duration, action: impl Fn() + Sync) {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for _ in 0..threads {
@@ -132,7 +132,7 @@ impl<'a> Injection<'a> {
     }
 
     /// Does nothing if other faults occupy all possible targets.
-    pub fn run(mut self) -> anyhow::Result<()> {
+    pub(crate) fn run(mut self) -> anyhow::Result<()> {
         if let Some(shape) = links::shape(self.step.kind) {
             return self.impair_links(shape);
         }
@@ -323,7 +323,7 @@ impl<'a> Injection<'a> {
 }
 
 /// Begins the detail of a fault that has hit a repair, a join or a snapshot.
-pub const AIMED: &str = "aimed ";
+pub(crate) const AIMED: &str = "aimed ";
 
 fn await_busy_member(site: &Site, aim: Aim, window_end: Time, rng: &mut SimRng) -> Option<u8> {
     let since = site.now();

@@ -10,23 +10,23 @@ use super::step::Aim;
 use crate::hosts::journal::{Effect, Span};
 
 /// The largest packet that passes a link that loses large ones.
-pub const SMALL_PACKET_BYTES: usize = 1000;
+pub(crate) const SMALL_PACKET_BYTES: usize = 1000;
 
 /// The links that a fault impairs, as seen from its member.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     AllPeers(Direction),
     OnePeer(Direction),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     In,
     Out,
     Both,
 }
 
-pub fn shape(kind: Kind) -> Option<Shape> {
+pub(crate) fn shape(kind: Kind) -> Option<Shape> {
     Some(match kind {
         Kind::Isolate | Kind::LossyLinks | Kind::SlowLinks | Kind::ThinLinks | Kind::ThinConnections => {
             Shape::AllPeers(Direction::Both)
@@ -40,14 +40,14 @@ pub fn shape(kind: Kind) -> Option<Shape> {
     })
 }
 
-pub fn cut() -> Link {
+pub(crate) fn cut() -> Link {
     Link {
         is_cut: true,
         ..Link::default()
     }
 }
 
-pub fn rejecting() -> Link {
+pub(crate) fn rejecting() -> Link {
     Link {
         rejected_port: Some(2380),
         ..Link::default()
@@ -55,7 +55,7 @@ pub fn rejecting() -> Link {
 }
 
 impl Injection<'_> {
-    pub fn impair_links(&mut self, shape: Shape) -> anyhow::Result<()> {
+    pub(crate) fn impair_links(&mut self, shape: Shape) -> anyhow::Result<()> {
         let host = self.target();
         let others: Vec<u8> = self.site.roster().into_iter().filter(|peer| *peer != host).collect();
         let other = match self.site.leader() {

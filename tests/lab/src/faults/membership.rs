@@ -17,7 +17,7 @@ enum Method {
     Replace,
 }
 
-pub fn change_members(site: &Site, span: &OpenSpan, rng: &mut SimRng) -> anyhow::Result<()> {
+pub(crate) fn change_members(site: &Site, span: &OpenSpan, rng: &mut SimRng) -> anyhow::Result<()> {
     let roster = site.roster();
     let new = site
         .all_hosts()
@@ -69,7 +69,7 @@ pub fn change_members(site: &Site, span: &OpenSpan, rng: &mut SimRng) -> anyhow:
 }
 
 impl Injection<'_> {
-    pub fn replace_in_place(&self) -> anyhow::Result<()> {
+    pub(crate) fn replace_in_place(&self) -> anyhow::Result<()> {
         let (site, host) = (self.site, self.target());
         let _span = self.begin(Span::new(Effect::NoData, &[host]));
         site.host(host).is_enabled = false;

@@ -1,14 +1,14 @@
 //! The one catalogue of faults, procedures and loads. A `schedule` runs each `step` as an `injection`, or as one of the
 //! operator's `procedures`.
 
-pub mod catalogue;
+pub(crate) mod catalogue;
 mod conditions;
 mod cpu;
 mod data_loss;
-pub mod files;
-pub mod injection;
-pub mod links;
+pub(crate) mod files;
+pub(crate) mod injection;
+pub(crate) mod links;
 mod membership;
-pub mod procedures;
-pub mod schedule;
-pub mod step;
+pub(crate) mod procedures;
+pub(crate) mod schedule;
+pub(crate) mod step;

@@ -24,7 +24,7 @@ use crate::hosts::tools::unless_done;
 const ALREADY_DONE: [&str; 3] = ["already exists", "not found", "not granted"];
 
 /// Does nothing if the operator is busy with another procedure until `window_end`, unless the step is required.
-pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyhow::Result<()> {
+pub(crate) fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyhow::Result<()> {
     let mut rng = SimRng::new(step.seed);
     let is_exclusive = matches!(
         step.kind,
@@ -76,7 +76,7 @@ pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyh
     }
 }
 
-pub fn compact(site: &Site, history: &History, revision: i64) -> anyhow::Result<()> {
+pub(crate) fn compact(site: &Site, history: &History, revision: i64) -> anyhow::Result<()> {
     if revision <= history.compacted() {
         return Ok(());
     }
@@ -86,7 +86,7 @@ pub fn compact(site: &Site, history: &History, revision: i64) -> anyhow::Result<
     })
 }
 
-pub fn move_leader(site: &Site, to: u8) -> anyhow::Result<()> {
+pub(crate) fn move_leader(site: &Site, to: u8) -> anyhow::Result<()> {
     let member = site.member_at(to)?.context("the successor is no member")?;
     site.etcdctl(&format!("move-leader {:x}", member.id)).map(drop)
 }
@@ -123,7 +123,7 @@ fn change_users(site: &Site, seed: u64) -> anyhow::Result<()> {
 }
 
 /// Restores the backup beside the cluster, at the newest revision that a watcher has seen, and compares all keys.
-pub fn rehearse_restore(site: &Site, history: &History) -> anyhow::Result<()> {
+pub(crate) fn rehearse_restore(site: &Site, history: &History) -> anyhow::Result<()> {
     let host = site.rehearsal_host();
     let _claim = site.claim(host, &[Part::Process])?;
     let dir = tempfile::tempdir_in(&site.dir)?;
@@ -195,7 +195,7 @@ fn leader_last(site: &Site) -> Vec<u8> {
 }
 
 /// One step of a rolling restart.
-pub fn restart(site: &Site, host: u8, while_stopped: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub(crate) fn restart(site: &Site, host: u8, while_stopped: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     site.await_health()?;
     let _claim = site.claim(host, &[Part::Process])?;
     let _down = site.begin(Span::new(Effect::Down, &[host]));
@@ -203,13 +203,13 @@ pub fn restart(site: &Site, host: u8, while_stopped: impl FnOnce() -> anyhow::Re
     while_stopped()
 }
 
-pub fn install(site: &Site, host: u8, release: Release) -> anyhow::Result<()> {
+pub(crate) fn install(site: &Site, host: u8, release: Release) -> anyhow::Result<()> {
     site.host(host).release = release;
     Ok(())
 }
 
 /// Upgrades a cluster that was formed on the previous release. `old` has each host's span on that release.
-pub fn upgrade(site: &Site, mut old: Vec<(u8, OpenSpan)>) -> anyhow::Result<()> {
+pub(crate) fn upgrade(site: &Site, mut old: Vec<(u8, OpenSpan)>) -> anyhow::Result<()> {
     // The manual says to finish an upgrade before relying on repairs.
     let _no_data_loss: Vec<Endangered> = std::iter::from_fn(|| Endangered::try_add(site)).collect();
     let _operator = lock(&site.operator);

@@ -12,13 +12,13 @@ use crate::hosts::journal::Time;
 use crate::hosts::site::Site;
 
 /// For how long members may heal, and procedures run, after the last fault. Each later check gets as much.
-pub const HEALING_TIMEOUT: Duration = Duration::from_secs(150);
+pub(crate) const HEALING_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Runs while a fault is still in place, at the end of its duration.
-pub type BeforeHealing<'a> = &'a (dyn Fn() + Sync);
+pub(crate) type BeforeHealing<'a> = &'a (dyn Fn() + Sync);
 
 /// Runs each group once the cluster has recovered from the one before. The very last step calls `before_healing`.
-pub fn run_groups(
+pub(crate) fn run_groups(
     site: &Site,
     history: &History,
     groups: &[Vec<Step>],
@@ -44,7 +44,13 @@ pub fn run_groups(
 }
 
 /// Returns when all steps have ended. No fault lasts long beyond `length`.
-pub fn run_steps(site: &Site, history: &History, steps: &[Step], length: Duration, before_healing: BeforeHealing) {
+pub(crate) fn run_steps(
+    site: &Site,
+    history: &History,
+    steps: &[Step],
+    length: Duration,
+    before_healing: BeforeHealing,
+) {
     let begin = site.now();
     std::thread::scope(|scope| {
         for (index, step) in steps.iter().copied().enumerate() {

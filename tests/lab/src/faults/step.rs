@@ -9,7 +9,7 @@ use super::catalogue::Kind;
 
 /// Which member a fault hits. The cluster's state at that time decides which host that is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aim {
+pub(crate) enum Aim {
     Any,
     Leader,
     /// The member after the leader. The other end of a single link is then the leader.
@@ -24,7 +24,7 @@ pub enum Aim {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
+pub(crate) struct Step {
     /// From the start of its window or group.
     pub at: Duration,
     pub kind: Kind,
@@ -39,7 +39,7 @@ pub struct Step {
 }
 
 /// Commas separate groups, and plus signs the steps of one group.
-pub fn parse_schedule(text: &str, seed: u64) -> anyhow::Result<Vec<Vec<Step>>> {
+pub(crate) fn parse_schedule(text: &str, seed: u64) -> anyhow::Result<Vec<Vec<Step>>> {
     let mut rng = SimRng::new(seed);
     let parse_group = |group: &str| group.split('+').map(|step| parse_step(step, rng.next_u64())).collect();
     text.split(',').map(parse_group).collect()

@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// One client URL per member, and the TLS configuration for all of them.
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     pub urls: Vec<Endpoint>,
     pub tls: Option<Credentials>,
     /// A client of a gRPC proxy in front of all members.
@@ -20,14 +20,14 @@ pub struct Endpoints {
 
 /// A client's TLS configuration. New connections use the latest one, so that a test can rotate certificates.
 #[derive(Clone)]
-pub struct Credentials(Arc<Mutex<TlsConnector>>);
+pub(crate) struct Credentials(Arc<Mutex<TlsConnector>>);
 
 impl Credentials {
-    pub fn new(config: rustls::ClientConfig) -> Credentials {
+    pub(crate) fn new(config: rustls::ClientConfig) -> Credentials {
         Credentials(Arc::new(Mutex::new(TlsConnector::new(config, None))))
     }
 
-    pub fn replace(&self, config: rustls::ClientConfig) {
+    pub(crate) fn replace(&self, config: rustls::ClientConfig) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = TlsConnector::new(config, None);
     }
 }
@@ -40,7 +40,7 @@ impl Connector for Credentials {
 
 impl Endpoints {
     /// A client of the member with this index (from 0). It never retries, so each recorded call is one request.
-    pub fn client(&self, index: usize, request_timeout: Duration) -> Client {
+    pub(crate) fn client(&self, index: usize, request_timeout: Duration) -> Client {
         self.open(client::Options {
             endpoints: vec![self.urls[index].clone()],
             max_retries: 0,
@@ -49,7 +49,7 @@ impl Endpoints {
     }
 
     /// A client as an application would configure it: it retries, and fails over to another member.
-    pub fn failover_client(&self, request_timeout: Duration) -> Client {
+    pub(crate) fn failover_client(&self, request_timeout: Duration) -> Client {
         self.open(client::Options {
             endpoints: self.urls.clone(),
             ..options(request_timeout)
@@ -64,7 +64,7 @@ impl Endpoints {
     }
 
     /// One [`Self::client`] per member.
-    pub fn clients(&self, request_timeout: Duration) -> Vec<Client> {
+    pub(crate) fn clients(&self, request_timeout: Duration) -> Vec<Client> {
         (0..self.urls.len()).map(|index| self.client(index, request_timeout)).collect()
     }
 }
@@ -81,7 +81,7 @@ fn options(request_timeout: Duration) -> client::Options {
 }
 
 /// Loads a client's mTLS configuration from PEM files.
-pub fn tls_from_files(ca: &Path, certificate: &Path, key: &Path) -> anyhow::Result<rustls::ClientConfig> {
+pub(crate) fn tls_from_files(ca: &Path, certificate: &Path, key: &Path) -> anyhow::Result<rustls::ClientConfig> {
     let read = |path: &Path| CertificateDer::from_pem_file(path).with_context(|| path.display().to_string());
     let key = PrivateKeyDer::from_pem_file(key).with_context(|| key.display().to_string())?;
     let mut roots = rustls::RootCertStore::empty();

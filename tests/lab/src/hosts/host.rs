@@ -18,14 +18,14 @@ use super::pki;
 use super::profile::Profile;
 use crate::trial::Trial;
 
-pub const METRICS_PORT: u16 = 2381;
+pub(crate) const METRICS_PORT: u16 = 2381;
 const VOLUME_BYTES: u64 = 1 << 30;
-pub const MAX_WALS: usize = 2;
+pub(crate) const MAX_WALS: usize = 2;
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Release {
+pub(crate) enum Release {
     #[serde(rename = "ours")]
     Current,
     Previous,
@@ -35,7 +35,7 @@ pub enum Release {
     Etcd35,
 }
 
-pub struct Host {
+pub(crate) struct Host {
     pub number: u8,
     /// The directory of the whole run.
     dir: PathBuf,
@@ -62,12 +62,12 @@ pub struct Host {
     log: LogReader,
 }
 
-pub fn backup_url(dir: &Path) -> String {
+pub(crate) fn backup_url(dir: &Path) -> String {
     format!("file://{}/backup", dir.display())
 }
 
 /// The settings of a member on this host, without those that select its cluster.
-pub fn member_spec(dir: &Path, profile: Profile, host: u8, binaries: &Path, data: &Path) -> MemberSpec {
+pub(crate) fn member_spec(dir: &Path, profile: Profile, host: u8, binaries: &Path, data: &Path) -> MemberSpec {
     let mut arguments = vec![
         format!("--name=m{host}"),
         format!("--data-dir={}", data.display()),
@@ -90,7 +90,7 @@ pub fn member_spec(dir: &Path, profile: Profile, host: u8, binaries: &Path, data
 }
 
 impl Host {
-    pub fn open(trial: &Trial, dir: &Path, number: u8) -> anyhow::Result<Host> {
+    pub(crate) fn open(trial: &Trial, dir: &Path, number: u8) -> anyhow::Result<Host> {
         let home = dir.join(format!("m{number}"));
         std::fs::create_dir_all(&home)?;
         let has_volume = trial.scenario.profile == Profile::Healing;
@@ -121,15 +121,15 @@ impl Host {
         Ok(host)
     }
 
-    pub fn volume(&self) -> &Volume {
+    pub(crate) fn volume(&self) -> &Volume {
         self.volume.as_ref().expect("a scenario with this step has the profile `healing`")
     }
 
-    pub fn data(&self) -> PathBuf {
+    pub(crate) fn data(&self) -> PathBuf {
         self.home.join("data")
     }
 
-    pub fn pid(&self) -> Option<u32> {
+    pub(crate) fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Member::pid)
     }
 
@@ -137,12 +137,12 @@ impl Host {
         self.home.with_extension("clock")
     }
 
-    pub fn set_clock(&self, offset_seconds: i64) -> std::io::Result<()> {
+    pub(crate) fn set_clock(&self, offset_seconds: i64) -> std::io::Result<()> {
         std::fs::write(self.clock_file(), format!("{offset_seconds:+}"))
     }
 
     /// Does nothing if no process runs.
-    pub fn signal(&mut self, signal: Signal) {
+    pub(crate) fn signal(&mut self, signal: Signal) {
         if let Some(process) = &self.process {
             self.is_stopping |= signal == Signal::KILL || signal == Signal::TERM;
             process.signal(signal);
@@ -150,13 +150,13 @@ impl Host {
     }
 
     /// Ends a full disk.
-    pub fn free_space(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn free_space(&mut self) -> anyhow::Result<()> {
         self.was_full = true;
         self.volume().free()
     }
 
     /// Removes the data directory durably. No process may run.
-    pub fn erase(&self) -> std::io::Result<()> {
+    pub(crate) fn erase(&self) -> std::io::Result<()> {
         if self.data().exists() {
             std::fs::remove_dir_all(self.data())?;
         }
@@ -164,7 +164,7 @@ impl Host {
     }
 
     /// Does the service manager's work. Returns what has happened since the last call, and to which host.
-    pub fn supervise(&mut self, trial: &Trial, roster: &BTreeSet<u8>, may_start: bool) -> Vec<(u8, Event)> {
+    pub(crate) fn supervise(&mut self, trial: &Trial, roster: &BTreeSet<u8>, may_start: bool) -> Vec<(u8, Event)> {
         let status = self.process.as_mut().and_then(Member::exit_status);
         let mut events = self.log.read(self.number);
         if let Some(status) = status {

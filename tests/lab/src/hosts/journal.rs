@@ -7,11 +7,11 @@ use std::time::Duration;
 use crate::faults::catalogue::Kind;
 
 /// The time since the harness started.
-pub type Time = Duration;
+pub(crate) type Time = Duration;
 
 /// What a fault or a procedure does to its hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// The process is killed or stopped.
     Down,
     Frozen,
@@ -36,7 +36,7 @@ pub enum Effect {
 
 /// The time in which a fault or a procedure affects some hosts. Damage lasts until the member has healed.
 #[derive(Clone, Debug)]
-pub struct Span {
+pub(crate) struct Span {
     /// Set if the span stands for one step of the schedule. A step can have further spans.
     pub kind: Option<Kind>,
     pub effect: Effect,
@@ -50,7 +50,7 @@ pub struct Span {
 }
 
 impl Span {
-    pub fn new(effect: Effect, hosts: &[u8]) -> Span {
+    pub(crate) fn new(effect: Effect, hosts: &[u8]) -> Span {
         Span {
             kind: None,
             effect,
@@ -62,23 +62,23 @@ impl Span {
         }
     }
 
-    pub fn overlaps(&self, from: Time, until: Time) -> bool {
+    pub(crate) fn overlaps(&self, from: Time, until: Time) -> bool {
         self.from <= until && from < self.until
     }
 
     /// A fault of all links of one host does not touch their other ends.
-    pub fn touches(&self, host: u8) -> bool {
+    pub(crate) fn touches(&self, host: u8) -> bool {
         self.hosts.contains(&host)
     }
 
     /// Whether it can keep its hosts from serving.
-    pub fn impairs(&self) -> bool {
+    pub(crate) fn impairs(&self) -> bool {
         !matches!(self.effect, Effect::None | Effect::OtherRelease)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     Started,
     /// The harness did not end the process.
     Exited {
@@ -123,14 +123,14 @@ pub enum Event {
 }
 
 #[derive(Clone, Debug)]
-pub struct Observation {
+pub(crate) struct Observation {
     pub at: Time,
     pub host: u8,
     pub event: Event,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Journal {
+pub(crate) struct Journal {
     pub spans: Vec<Span>,
     pub observations: Vec<Observation>,
     /// The hosts that belong to the cluster, from each time on.
@@ -138,21 +138,21 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub fn roster_at(&self, at: Time) -> &BTreeSet<u8> {
+    pub(crate) fn roster_at(&self, at: Time) -> &BTreeSet<u8> {
         let newest = self.rosters.iter().rev().find(|(from, _)| *from <= at);
         &newest.unwrap_or(&self.rosters[0]).1
     }
 
-    pub fn spans_between(&self, from: Time, until: Time) -> impl Iterator<Item = &Span> + Clone {
+    pub(crate) fn spans_between(&self, from: Time, until: Time) -> impl Iterator<Item = &Span> + Clone {
         self.spans.iter().filter(move |span| span.overlaps(from, until))
     }
 
-    pub fn observed_since(&self, from: Time) -> impl DoubleEndedIterator<Item = &Observation> {
+    pub(crate) fn observed_since(&self, from: Time) -> impl DoubleEndedIterator<Item = &Observation> {
         self.observations.iter().filter(move |observation| observation.at >= from)
     }
 
     /// The hosts that led at some time in this period.
-    pub fn leaders_between(&self, from: Time, until: Time) -> Vec<u8> {
+    pub(crate) fn leaders_between(&self, from: Time, until: Time) -> Vec<u8> {
         let mut leaders = Vec::new();
         for observation in self
             .observations
@@ -168,7 +168,7 @@ impl Journal {
     }
 
     /// Drops the entries from before `from`, except the last leader and roster. No span may be open.
-    pub fn forget_before(&mut self, from: Time) {
+    pub(crate) fn forget_before(&mut self, from: Time) {
         let leader = self
             .observations
             .iter()
@@ -182,7 +182,7 @@ impl Journal {
     }
 
     /// One line for each entry from `from` on, in the order of time.
-    pub fn timeline(&self, from: Time) -> String {
+    pub(crate) fn timeline(&self, from: Time) -> String {
         let spans = self.spans_between(from, Time::MAX).map(|span| (span.from, span.to_string()));
         let observed = self
             .observed_since(from)
@@ -213,7 +213,7 @@ impl fmt::Display for Span {
 #[cfg(test)]
 impl Journal {
     /// A cluster of the hosts from 1 to `members`, which host 1 leads.
-    pub fn of_cluster(members: u8) -> Journal {
+    pub(crate) fn of_cluster(members: u8) -> Journal {
         let journal = Journal {
             rosters: vec![(Time::ZERO, (1..=members).collect())],
             ..Journal::default()
@@ -221,7 +221,7 @@ impl Journal {
         journal.seeing(0, 1, Event::Leads)
     }
 
-    pub fn with(mut self, span: Span, seconds: std::ops::Range<u64>) -> Journal {
+    pub(crate) fn with(mut self, span: Span, seconds: std::ops::Range<u64>) -> Journal {
         self.spans.push(Span {
             from: Time::from_secs(seconds.start),
             until: Time::from_secs(seconds.end),
@@ -230,7 +230,7 @@ impl Journal {
         self
     }
 
-    pub fn seeing(mut self, second: u64, host: u8, event: Event) -> Journal {
+    pub(crate) fn seeing(mut self, second: u64, host: u8, event: Event) -> Journal {
         let at = Time::from_secs(second);
         self.observations.push(Observation { at, host, event });
         self

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::journal::Event;
 
-pub struct LogReader {
+pub(crate) struct LogReader {
     reader: BufReader<File>,
     /// The beginning of a line that the member has not finished.
     partial: Vec<u8>,
@@ -18,7 +18,7 @@ pub struct LogReader {
 
 impl LogReader {
     /// Empties the log of an earlier leg, so that a long run does not fill the disk.
-    pub fn create(path: &Path) -> std::io::Result<LogReader> {
+    pub(crate) fn create(path: &Path) -> std::io::Result<LogReader> {
         File::create(path)?;
         Ok(LogReader {
             reader: BufReader::new(File::open(path)?),
@@ -28,7 +28,7 @@ impl LogReader {
     }
 
     /// Returns the events in the new lines of `host`'s log, each with the host that it concerns.
-    pub fn read(&mut self, host: u8) -> Vec<(u8, Event)> {
+    pub(crate) fn read(&mut self, host: u8) -> Vec<(u8, Event)> {
         let mut events = Vec::new();
         while self.reader.read_until(b'\n', &mut self.partial).is_ok() && self.partial.ends_with(b"\n") {
             let line = String::from_utf8_lossy(&self.partial).trim_end().to_owned();
@@ -83,7 +83,7 @@ fn parse(host: u8, line: &str) -> Option<(u8, Event)> {
 }
 
 /// The host in a URL such as `https://10.77.0.3:2380`.
-pub fn host_of(url: &str) -> Option<u8> {
+pub(crate) fn host_of(url: &str) -> Option<u8> {
     url.rsplit_once(':')?.0.rsplit_once('.')?.1.parse().ok()
 }
 

@@ -12,7 +12,7 @@ use super::endpoints::{Credentials, tls_from_files};
 use crate::clients::routes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
+pub(crate) enum Port {
     Client,
     Peer,
 }
@@ -27,14 +27,14 @@ impl Port {
 }
 
 /// The common name of the load's certificate. That user may use all keys, and nothing else.
-pub const APPLICATION: &str = "application";
+pub(crate) const APPLICATION: &str = "application";
 /// For the clients of the proxy, which cannot pass on a certificate.
-pub const PASSWORD: &str = "secret";
+pub(crate) const PASSWORD: &str = "secret";
 /// The certificate of the proxy has no common name.
-pub const PROXY: &str = "nameless";
-pub const ROOT: &str = "root";
+pub(crate) const PROXY: &str = "nameless";
+pub(crate) const ROOT: &str = "root";
 
-pub struct Pki {
+pub(crate) struct Pki {
     dir: PathBuf,
     hosts: u8,
     /// For each port, the CA that issues certificates.
@@ -45,17 +45,17 @@ pub struct Pki {
 }
 
 /// The file of the CAs that all hosts trust on this port.
-pub fn ca_file(dir: &Path, port: Port) -> PathBuf {
+pub(crate) fn ca_file(dir: &Path, port: Port) -> PathBuf {
     dir.join(format!("{}-ca.pem", port.name()))
 }
 
 /// One file holds a certificate and its key, so that a rotation replaces both at once.
-pub fn key_pair_file(dir: &Path, port: Port, name: &str) -> PathBuf {
+pub(crate) fn key_pair_file(dir: &Path, port: Port, name: &str) -> PathBuf {
     dir.join(format!("{name}-{}.pem", port.name()))
 }
 
 /// The flags for mTLS on both ports of a host.
-pub fn flags(dir: &Path, host: u8) -> Vec<String> {
+pub(crate) fn flags(dir: &Path, host: u8) -> Vec<String> {
     let of_port = |(port, prefix): (Port, &str)| {
         let key_pair = key_pair_file(dir, port, &format!("m{host}"));
         [
@@ -90,7 +90,7 @@ fn load(dir: &Path, user: &str) -> anyhow::Result<rustls::ClientConfig> {
 
 impl Pki {
     /// Creates new CAs, and certificates for the hosts from 1 to `hosts`.
-    pub fn create(dir: &Path, hosts: u8) -> anyhow::Result<Pki> {
+    pub(crate) fn create(dir: &Path, hosts: u8) -> anyhow::Result<Pki> {
         fs::create_dir_all(dir)?;
         let issuers = [TestCa::new(), TestCa::new()];
         let anonymous = || Credentials::new(issuers[0].client(None));
@@ -134,7 +134,7 @@ impl Pki {
     }
 
     /// Replaces every certificate for this port with one from the current issuer.
-    pub fn renew_all(&mut self, port: Port) -> anyhow::Result<()> {
+    pub(crate) fn renew_all(&mut self, port: Port) -> anyhow::Result<()> {
         for host in 1..=self.hosts {
             self.issue(port, &format!("m{host}"), addresses(host), None)?;
         }
@@ -147,7 +147,7 @@ impl Pki {
         Ok(())
     }
 
-    pub fn issue_expiring(&mut self, host: u8, lifetime: Duration) -> std::io::Result<()> {
+    pub(crate) fn issue_expiring(&mut self, host: u8, lifetime: Duration) -> std::io::Result<()> {
         self.issue(
             Port::Client,
             &format!("m{host}"),
@@ -157,29 +157,29 @@ impl Pki {
     }
 
     /// Keeps a copy of root's current certificate, and returns the name for [`Self::credentials`].
-    pub fn set_root_aside(&self) -> std::io::Result<&'static str> {
+    pub(crate) fn set_root_aside(&self) -> std::io::Result<&'static str> {
         const NAME: &str = "former-root";
         let file = |name| key_pair_file(&self.dir, Port::Client, name);
         fs::copy(file(ROOT), file(NAME)).map(|_| NAME)
     }
 
-    pub fn credentials(&self, name: &str) -> anyhow::Result<Credentials> {
+    pub(crate) fn credentials(&self, name: &str) -> anyhow::Result<Credentials> {
         load(&self.dir, name).map(Credentials::new)
     }
 
-    pub fn root_trusting_only_the_issuer(&self) -> Credentials {
+    pub(crate) fn root_trusting_only_the_issuer(&self) -> Credentials {
         Credentials::new(self.issuers[Port::Client as usize].client(Some(ROOT)))
     }
 
     /// Creates a new issuer, and makes all members and clients trust it as well.
-    pub fn add_issuer(&mut self, port: Port) -> anyhow::Result<()> {
+    pub(crate) fn add_issuer(&mut self, port: Port) -> anyhow::Result<()> {
         let old = self.issuer_certificate(port)?;
         self.issuers[port as usize] = TestCa::new();
         install(&ca_file(&self.dir, port), &(self.issuer_certificate(port)? + &old))?;
         self.reload_clients()
     }
 
-    pub fn distrust_old_issuer(&mut self, port: Port) -> anyhow::Result<()> {
+    pub(crate) fn distrust_old_issuer(&mut self, port: Port) -> anyhow::Result<()> {
         install(&ca_file(&self.dir, port), &self.issuer_certificate(port)?)?;
         self.reload_clients()
     }

@@ -5,7 +5,7 @@ use testkit::network::address;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Profile {
+pub(crate) enum Profile {
     #[default]
     Plain,
     /// All clients log in as root, without TLS.
@@ -19,27 +19,27 @@ pub enum Profile {
 }
 
 impl Profile {
-    pub fn has_tls(self) -> bool {
+    pub(crate) fn has_tls(self) -> bool {
         !matches!(self, Profile::Plain | Profile::Passwords)
     }
 
-    pub fn has_delays(self) -> bool {
+    pub(crate) fn has_delays(self) -> bool {
         matches!(self, Profile::Production | Profile::Healing)
     }
 
-    pub fn url(self, address: impl std::fmt::Display) -> String {
+    pub(crate) fn url(self, address: impl std::fmt::Display) -> String {
         format!("{}://{address}", if self.has_tls() { "https" } else { "http" })
     }
 
-    pub fn client_url(self, host: u8) -> String {
+    pub(crate) fn client_url(self, host: u8) -> String {
         self.url(format!("{}:2379", address(host)))
     }
 
-    pub fn peer_url(self, host: u8) -> String {
+    pub(crate) fn peer_url(self, host: u8) -> String {
         self.url(format!("{}:2380", address(host)))
     }
 
-    pub fn initial_cluster(self, hosts: impl IntoIterator<Item = u8>) -> String {
+    pub(crate) fn initial_cluster(self, hosts: impl IntoIterator<Item = u8>) -> String {
         let entries: Vec<String> = hosts.into_iter().map(|host| format!("m{host}={}", self.peer_url(host))).collect();
         entries.join(",")
     }

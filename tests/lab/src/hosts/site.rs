@@ -30,7 +30,7 @@ const LATENESS: Duration = Duration::from_millis(30);
 
 /// A part of a host that only one fault or procedure uses at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub(crate) enum Part {
     /// The service manager starts no process while this is claimed.
     Process,
     DiskSpeed,
@@ -42,7 +42,7 @@ pub enum Part {
     Clock,
 }
 
-pub struct Site {
+pub(crate) struct Site {
     pub trial: Trial,
     pub dir: PathBuf,
     epoch: Instant,
@@ -76,18 +76,18 @@ struct LinkFault {
     conditions: Link,
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Releases its parts when it is dropped.
-pub struct Claim<'a> {
+pub(crate) struct Claim<'a> {
     site: &'a Site,
     parts: Vec<(u8, Part)>,
 }
 
 impl Claim<'_> {
-    pub fn release(&mut self, part: Part) {
+    pub(crate) fn release(&mut self, part: Part) {
         for released in self.parts.extract_if(.., |(_, held)| *held == part) {
             lock(&self.site.claims).remove(&released);
         }
@@ -101,23 +101,23 @@ impl Drop for Claim<'_> {
 }
 
 /// Ends its span, and any fault of links that belongs to it, when it is dropped.
-pub struct OpenSpan<'a> {
+pub(crate) struct OpenSpan<'a> {
     site: &'a Site,
     index: usize,
 }
 
 impl OpenSpan<'_> {
-    pub fn describe(&self, detail: &str) {
+    pub(crate) fn describe(&self, detail: &str) {
         self.site.journal().spans[self.index].detail += detail;
     }
 
     /// Records that the step has done nothing, so that it does not count.
-    pub fn cancel(&self, reason: &str) {
+    pub(crate) fn cancel(&self, reason: &str) {
         self.describe(reason);
         self.site.journal().spans[self.index].kind = None;
     }
 
-    pub fn impair(&self, links: Vec<(u8, u8)>, conditions: Link) {
+    pub(crate) fn impair(&self, links: Vec<(u8, u8)>, conditions: Link) {
         let span = self.index;
         self.site.change_links(|faults| faults.push(LinkFault { span, links, conditions }));
     }
@@ -132,7 +132,7 @@ impl Drop for OpenSpan<'_> {
 
 impl Site {
     /// Mounts the volumes, and starts no member.
-    pub fn open(trial: &Trial, dir: &Path, roster: BTreeSet<u8>) -> anyhow::Result<Site> {
+    pub(crate) fn open(trial: &Trial, dir: &Path, roster: BTreeSet<u8>) -> anyhow::Result<Site> {
         let profile = trial.scenario.profile;
         let hosts = trial.scenario.size() + u8::from(profile == Profile::Healing);
         let pki = Pki::create(&dir.join("pki"), hosts + 1)?;
@@ -168,7 +168,7 @@ impl Site {
     }
 
     /// Runs the hosts' service managers and observers while `work` runs.
-    pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         /// Ends the threads, also after a panic.
         struct ShutDown<'a>(&'a Site);
 
@@ -191,103 +191,103 @@ impl Site {
         })
     }
 
-    pub fn scenario(&self) -> &Scenario {
+    pub(crate) fn scenario(&self) -> &Scenario {
         &self.trial.scenario
     }
 
-    pub fn profile(&self) -> Profile {
+    pub(crate) fn profile(&self) -> Profile {
         self.trial.scenario.profile
     }
 
-    pub fn runtime(&self) -> &tokio::runtime::Handle {
+    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }
 
-    pub fn time_of(&self, instant: Instant) -> Time {
+    pub(crate) fn time_of(&self, instant: Instant) -> Time {
         instant - self.epoch
     }
 
-    pub fn impaired_packets(&self) -> u64 {
+    pub(crate) fn impaired_packets(&self) -> u64 {
         self.network.impaired_packets()
     }
 
     /// Whether this process has ever waited noticeably for a CPU.
-    pub fn was_late(&self) -> bool {
+    pub(crate) fn was_late(&self) -> bool {
         self.was_late.load(Ordering::Relaxed)
     }
 
     /// The next host of the roster, in a circle.
-    pub fn member_after(&self, host: u8) -> u8 {
+    pub(crate) fn member_after(&self, host: u8) -> u8 {
         let roster = self.roster();
         *roster.range(host + 1..).chain(&roster).next().expect("the roster is never empty")
     }
 
-    pub fn bystander(&self) -> u8 {
+    pub(crate) fn bystander(&self) -> u8 {
         *self
             .bystander
             .get_or_init(|| self.member_after(self.member_after(self.leader().expect("a leader was seen"))))
     }
 
-    pub fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         self.epoch.elapsed()
     }
 
-    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.runtime.block_on(future)
     }
 
-    pub fn host(&self, number: u8) -> MutexGuard<'_, Host> {
+    pub(crate) fn host(&self, number: u8) -> MutexGuard<'_, Host> {
         lock(&self.hosts[usize::from(number) - 1])
     }
 
     /// The numbers of all hosts that can run a member.
-    pub fn all_hosts(&self) -> Vec<u8> {
+    pub(crate) fn all_hosts(&self) -> Vec<u8> {
         (1..=self.hosts.len() as u8).collect()
     }
 
     /// The host on which backups are restored.
-    pub fn rehearsal_host(&self) -> u8 {
+    pub(crate) fn rehearsal_host(&self) -> u8 {
         self.controls.len() as u8
     }
 
-    pub fn control(&self, host: u8) -> &Client {
+    pub(crate) fn control(&self, host: u8) -> &Client {
         &self.controls[usize::from(host) - 1]
     }
 
-    pub fn application_endpoints(&self) -> Endpoints {
+    pub(crate) fn application_endpoints(&self) -> Endpoints {
         endpoints(
             self.hosts.len() as u8,
             self.profile().has_tls().then_some(&lock(&self.pki).application),
         )
     }
 
-    pub fn journal(&self) -> MutexGuard<'_, Journal> {
+    pub(crate) fn journal(&self) -> MutexGuard<'_, Journal> {
         lock(&self.journal)
     }
 
-    pub fn roster(&self) -> BTreeSet<u8> {
+    pub(crate) fn roster(&self) -> BTreeSet<u8> {
         self.journal().roster_at(Time::MAX).clone()
     }
 
-    pub fn change_roster(&self, change: impl FnOnce(&mut BTreeSet<u8>)) {
+    pub(crate) fn change_roster(&self, change: impl FnOnce(&mut BTreeSet<u8>)) {
         let mut roster = self.roster();
         change(&mut roster);
         self.journal().rosters.push((self.now(), roster));
     }
 
     /// The last host that was seen to lead.
-    pub fn leader(&self) -> Option<u8> {
+    pub(crate) fn leader(&self) -> Option<u8> {
         let now = self.now();
         self.journal().leaders_between(now, now).pop()
     }
 
-    pub fn observe(&self, host: u8, event: Event) {
+    pub(crate) fn observe(&self, host: u8, event: Event) {
         let mut journal = self.journal();
         let at = self.now();
         journal.observations.push(Observation { at, host, event });
     }
 
-    pub fn begin(&self, span: Span) -> OpenSpan<'_> {
+    pub(crate) fn begin(&self, span: Span) -> OpenSpan<'_> {
         let mut journal = self.journal();
         journal.spans.push(Span { from: self.now(), ..span });
         OpenSpan {
@@ -314,7 +314,7 @@ impl Site {
     }
 
     /// Claims all of these parts, or none if any is in use.
-    pub fn try_claim(&self, host: u8, parts: &[Part]) -> Option<Claim<'_>> {
+    pub(crate) fn try_claim(&self, host: u8, parts: &[Part]) -> Option<Claim<'_>> {
         let parts: Vec<(u8, Part)> = parts.iter().map(|part| (host, *part)).collect();
         let mut claims = lock(&self.claims);
         if parts.iter().any(|part| claims.contains(part)) {
@@ -324,14 +324,14 @@ impl Site {
         Some(Claim { site: self, parts })
     }
 
-    pub fn claim(&self, host: u8, parts: &[Part]) -> anyhow::Result<Claim<'_>> {
+    pub(crate) fn claim(&self, host: u8, parts: &[Part]) -> anyhow::Result<Claim<'_>> {
         self.retry(&format!("claiming {parts:?} of m{host}"), || {
             self.try_claim(host, parts).ok_or_else(|| anyhow::anyhow!("a fault still uses it"))
         })
     }
 
     /// Signals the process, and waits for its exit. The caller must have claimed [`Part::Process`].
-    pub fn stop(&self, host: u8, signal: Signal) -> anyhow::Result<()> {
+    pub(crate) fn stop(&self, host: u8, signal: Signal) -> anyhow::Result<()> {
         self.host(host).signal(signal);
         while self.host(host).pid().is_some() {
             self.check_deadline(&format!("m{host} to exit after {signal:?}"))?;
@@ -341,7 +341,7 @@ impl Site {
     }
 
     /// An error ends the run. Only the first is kept, because it makes all other threads fail.
-    pub fn report(&self, what: &str, result: anyhow::Result<()>) {
+    pub(crate) fn report(&self, what: &str, result: anyhow::Result<()>) {
         if let Err(error) = result
             && !self.is_aborted.swap(true, Ordering::Relaxed)
         {
@@ -349,31 +349,31 @@ impl Site {
         }
     }
 
-    pub fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         self.is_aborted.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_aborted(&self) -> bool {
+    pub(crate) fn is_aborted(&self) -> bool {
         self.is_aborted.load(Ordering::Relaxed)
     }
 
-    pub fn take_failures(&self) -> Vec<String> {
+    pub(crate) fn take_failures(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.failures))
     }
 
     /// Returns early if the run has failed.
-    pub fn sleep(&self, duration: Duration) {
+    pub(crate) fn sleep(&self, duration: Duration) {
         let until = self.now() + duration;
         while !self.is_aborted() && self.now() < until {
             std::thread::sleep(until.saturating_sub(self.now()).min(10 * POLL));
         }
     }
 
-    pub fn set_deadline(&self, deadline: Time) {
+    pub(crate) fn set_deadline(&self, deadline: Time) {
         self.deadline_ms.store(deadline.as_millis() as u64, Ordering::Relaxed);
     }
 
-    pub fn check_deadline(&self, waiting_for: &str) -> anyhow::Result<()> {
+    pub(crate) fn check_deadline(&self, waiting_for: &str) -> anyhow::Result<()> {
         if self.is_aborted() || self.now().as_millis() as u64 > self.deadline_ms.load(Ordering::Relaxed) {
             bail!("long after the last fault, the harness still waits for {waiting_for}");
         }
@@ -381,7 +381,7 @@ impl Site {
     }
 
     /// Repeats `attempt` until it succeeds, as an operator would. It must do so soon after the window's last fault.
-    pub fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub(crate) fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
         loop {
             match attempt() {
                 Ok(result) => return Ok(result),
@@ -433,7 +433,7 @@ impl Site {
 }
 
 /// The client endpoints of the hosts from 1 to `hosts`.
-pub fn endpoints(hosts: u8, credentials: Option<&Credentials>) -> Endpoints {
+pub(crate) fn endpoints(hosts: u8, credentials: Option<&Credentials>) -> Endpoints {
     let profile = if credentials.is_some() { Profile::Tls } else { Profile::Plain };
     Endpoints {
         urls: (1..=hosts)

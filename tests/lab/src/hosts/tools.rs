@@ -22,22 +22,22 @@ const COMMAND_TIMEOUT_SECONDS: &str = "60";
 
 /// With the profile `healing`, the keys that no client changes. They outlast every repair and snapshot, and do not
 /// compress.
-pub const LASTING_KEYS: usize = 256;
+pub(crate) const LASTING_KEYS: usize = 256;
 const LASTING_VALUE_BYTES: usize = 32 << 10;
 
 /// A member's `/metrics`, which is empty if it does not respond.
-pub struct Metrics(String);
+pub(crate) struct Metrics(String);
 
 impl Metrics {
     /// The values of all series that begin with this name.
-    pub fn values(&self, name: &str) -> impl Iterator<Item = f64> {
+    pub(crate) fn values(&self, name: &str) -> impl Iterator<Item = f64> {
         let lines = self.0.lines().filter(move |line| line.starts_with(name));
         lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok())
     }
 }
 
 /// Counts an error as success if it says that an earlier attempt, whose response was lost, has done the work.
-pub fn unless_done(result: anyhow::Result<String>, phrases: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn unless_done(result: anyhow::Result<String>, phrases: &[&str]) -> anyhow::Result<String> {
     match result {
         Err(error) if phrases.iter().any(|phrase| error.to_string().contains(phrase)) => Ok(String::new()),
         other => other,
@@ -46,16 +46,16 @@ pub fn unless_done(result: anyhow::Result<String>, phrases: &[&str]) -> anyhow::
 
 impl Site {
     /// Runs `etcdctl` as root, with all members as endpoints. Returns its output.
-    pub fn etcdctl(&self, arguments: &str) -> anyhow::Result<String> {
+    pub(crate) fn etcdctl(&self, arguments: &str) -> anyhow::Result<String> {
         self.etcdctl_at(self.roster(), arguments)
     }
 
-    pub fn etcdctl_at(&self, hosts: impl IntoIterator<Item = u8>, arguments: &str) -> anyhow::Result<String> {
+    pub(crate) fn etcdctl_at(&self, hosts: impl IntoIterator<Item = u8>, arguments: &str) -> anyhow::Result<String> {
         run(self.etcdctl_command(hosts).args(arguments.split(' ')))
             .map_err(|error| anyhow!("etcdctl {arguments}: {error}"))
     }
 
-    pub fn etcdctl_command(&self, hosts: impl IntoIterator<Item = u8>) -> Command {
+    pub(crate) fn etcdctl_command(&self, hosts: impl IntoIterator<Item = u8>) -> Command {
         let endpoints: Vec<String> = hosts.into_iter().map(|host| self.profile().client_url(host)).collect();
         let mut command = self.tool("etcdctl");
         command.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
@@ -68,7 +68,7 @@ impl Site {
     }
 
     /// What a client needs in this profile, by the names of `etcdctl`'s flags.
-    pub fn credentials(&self, user: &str) -> Vec<(&'static str, String)> {
+    pub(crate) fn credentials(&self, user: &str) -> Vec<(&'static str, String)> {
         let pki = self.dir.join("pki");
         let key_pair = key_pair_file(&pki, Port::Client, user).display().to_string();
         match self.profile() {
@@ -82,7 +82,7 @@ impl Site {
         }
     }
 
-    pub fn etcdutl(&self, arguments: &[&str]) -> anyhow::Result<String> {
+    pub(crate) fn etcdutl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         run(self.tool("etcdutl").args(arguments)).map_err(|error| anyhow!("etcdutl {}: {error}", arguments.join(" ")))
     }
 
@@ -93,13 +93,13 @@ impl Site {
     }
 
     /// Makes a call as root at one host.
-    pub fn call<T>(&self, host: u8, call: impl AsyncFn(&Client) -> Result<T, Status>) -> anyhow::Result<T> {
+    pub(crate) fn call<T>(&self, host: u8, call: impl AsyncFn(&Client) -> Result<T, Status>) -> anyhow::Result<T> {
         let result = self.block_on(call(self.control(host)));
         result.map_err(|status| anyhow!("m{host}: {}", status.message))
     }
 
     /// Tries the leader, and then each other member, until a call succeeds.
-    pub fn call_any<T>(&self, call: impl AsyncFn(&Client) -> Result<T, Status>) -> anyhow::Result<T> {
+    pub(crate) fn call_any<T>(&self, call: impl AsyncFn(&Client) -> Result<T, Status>) -> anyhow::Result<T> {
         let mut result = Err(anyhow!("the cluster has no member"));
         for host in self.leader().into_iter().chain(self.roster()) {
             result = self.call(host, &call);
@@ -111,7 +111,7 @@ impl Site {
     }
 
     /// The revision of a linearizable read at one host, which a learner does not serve.
-    pub fn revision_at(&self, host: u8) -> anyhow::Result<i64> {
+    pub(crate) fn revision_at(&self, host: u8) -> anyhow::Result<i64> {
         let request = pb::RangeRequest {
             key: "health".into(),
             ..Default::default()
@@ -121,7 +121,7 @@ impl Site {
     }
 
     /// The current members, each with its host.
-    pub fn members(&self) -> anyhow::Result<Vec<(u8, pb::Member)>> {
+    pub(crate) fn members(&self) -> anyhow::Result<Vec<(u8, pb::Member)>> {
         let request = pb::MemberListRequest { linearizable: true };
         let list = self.call_any(async |client| client.member_list(&request).await)?;
         let with_host = |member: pb::Member| {
@@ -131,31 +131,31 @@ impl Site {
         list.members.into_iter().map(with_host).collect()
     }
 
-    pub fn member_at(&self, host: u8) -> anyhow::Result<Option<pb::Member>> {
+    pub(crate) fn member_at(&self, host: u8) -> anyhow::Result<Option<pb::Member>> {
         Ok(self.members()?.into_iter().find(|(at, _)| *at == host).map(|(_, member)| member))
     }
 
-    pub fn metrics(&self, host: u8) -> Metrics {
+    pub(crate) fn metrics(&self, host: u8) -> Metrics {
         let endpoint = format!("{}:{METRICS_PORT}", address(host));
         // HTTP/1.1 would let etcd split the text into chunks.
         Metrics(testkit::requests::http(&endpoint, "GET /metrics HTTP/1.0").unwrap_or_default())
     }
 
-    pub fn metric(&self, host: u8, name: &str) -> anyhow::Result<f64> {
+    pub(crate) fn metric(&self, host: u8, name: &str) -> anyhow::Result<f64> {
         self.metrics(host)
             .values(name)
             .next()
             .with_context(|| format!("m{host} does not report {name}"))
     }
 
-    pub fn start_members(&self) -> anyhow::Result<()> {
+    pub(crate) fn start_members(&self) -> anyhow::Result<()> {
         self.set_deadline(HEALING_TIMEOUT);
         self.roster().into_iter().for_each(|host| self.host(host).is_enabled = true);
         self.await_leader()
     }
 
     /// Gives a new cluster the users and the keys of its profile.
-    pub fn prepare_cluster(&self) -> anyhow::Result<()> {
+    pub(crate) fn prepare_cluster(&self) -> anyhow::Result<()> {
         if !matches!(self.profile(), Profile::Passwords | Profile::Healing) {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl Site {
 
     /// Succeeds if exactly the hosts of the roster are voters, and all serve reads. Returns the lowest and the highest
     /// of their revisions.
-    pub fn settle(&self) -> anyhow::Result<(i64, i64)> {
+    pub(crate) fn settle(&self) -> anyhow::Result<(i64, i64)> {
         let members = self.members()?;
         let voters = members.iter().filter(|(_, member)| !member.is_learner).map(|(host, _)| *host);
         ensure!(
@@ -206,7 +206,7 @@ impl Site {
     }
 
     /// Waits until the cluster has settled, and the journal knows its current leader.
-    pub fn await_leader(&self) -> anyhow::Result<()> {
+    pub(crate) fn await_leader(&self) -> anyhow::Result<()> {
         self.retry("the cluster to settle", || {
             self.settle()?;
             let leader = self.leader().context("no member has led")?;
@@ -220,7 +220,7 @@ impl Site {
     }
 
     /// Waits until `etcdctl endpoint health` reports all members healthy.
-    pub fn await_health(&self) -> anyhow::Result<()> {
+    pub(crate) fn await_health(&self) -> anyhow::Result<()> {
         self.retry("all members to be healthy", || self.etcdctl("endpoint health").map(drop))
     }
 }

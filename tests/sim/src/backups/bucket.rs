@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use backup::target::{Item, Store, Upload};
+use backup::{Item, Store, Upload};
 use bytes::Bytes;
 
 #[derive(Clone, Default)]
-pub struct Bucket(Arc<Mutex<BTreeMap<String, Bytes>>>);
+pub(crate) struct Bucket(Arc<Mutex<BTreeMap<String, Bytes>>>);
 
 impl Bucket {
-    pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+    pub(crate) fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
         self.0.lock().expect("only one thread uses the bucket")
     }
 }

@@ -5,14 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use api::pb::etcdserverpb::Metadata;
-use backup::marks::RESOLUTION;
-use backup::state::State;
-use backup::target::Item;
-use backup::uploader::{Request, TargetRequest};
-use backup::{History, HistoryName};
-use etcdutl::backup::{Reached, Until, verify_target};
-use etcdutl::restore::{Restore, restore_backup};
-use lifecycle::bootstrap::offline::OfflineApplier;
+use backup::{History, HistoryName, Item, MARK_RESOLUTION, Request, State, TargetRequest};
+use etcdutl::{Reached, Restore, Until, restore_backup, verify_target};
+use lifecycle::OfflineApplier;
 use prost::Message;
 use world::sim::SimDisk;
 
@@ -25,7 +20,7 @@ const DATABASE: &str = "/data/member/snap/db";
 
 /// The simulator's own record of what was written to the store and restored from it.
 #[derive(Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// For each history, the clusters that wrote entries to it, with their last index.
     writers: BTreeMap<HistoryName, BTreeMap<usize, u64>>,
     /// Every segment and snapshot ever written: its history, index range, cluster and time.
@@ -162,7 +157,7 @@ impl World {
             mark_compacted: bump > 0,
         };
         let (disk, target) = (SimDisk::new(), self.target.with_history(history));
-        let result = restore_backup(&disk.dyn_disk(), &request, &target, None, etcdutl::log::nowhere);
+        let result = restore_backup(&disk.dyn_disk(), &request, &target, None, etcdutl::log_nowhere);
         self.trace(|| format!("restore of {until} of {history:?}: {result:?}"));
         self.count(if result.is_ok() { "restores" } else { "restores refused" });
         let (ready, reached) = result.map_err(|failure| failure.text)?;
@@ -281,7 +276,8 @@ impl World {
         let times = [0, 200]
             .into_iter()
             .flat_map(|early| model.times_of(wall - early).map(move |time| time + early));
-        let is_right = { times }.any(|time| (at(time.saturating_sub(RESOLUTION))..=at(time + 1)).contains(&revision));
+        let is_right =
+            { times }.any(|time| (at(time.saturating_sub(MARK_RESOLUTION))..=at(time + 1)).contains(&revision));
         require(is_right || self.is_forked(history), 4, || {
             format!("a restore to time {wall} reaches {:?}", restored.reached)
         })?;

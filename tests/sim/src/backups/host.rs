@@ -3,23 +3,21 @@
 use std::time::Duration;
 
 use api::pb::raftpb::Entry;
-use backup::object::Meta;
-use backup::state::State;
-use backup::uploader::{Effect, Lane, Log, LogError, Observation, Request, Response, Settings, Uploader};
+use backup::{Effect, Lane, Log, LogError, Meta, Observation, Request, Response, Settings, State, Uploader};
 
 use super::model::Model;
 use super::{Bug, KEEP, Millis, TIMING};
 use crate::cluster::SimRng;
 
 /// An uploader request in flight. It takes effect first, and its response arrives after a further delay.
-pub struct InFlight {
+pub(crate) struct InFlight {
     pub lane: Lane,
     pub request: Request,
     pub due: Millis,
     pub result: Option<Result<Response, String>>,
 }
 
-pub struct Process {
+pub(crate) struct Process {
     pub uploader: Uploader,
     pub started: Millis,
     pub in_flight: Vec<InFlight>,
@@ -30,7 +28,7 @@ pub struct Process {
     pub clock_jump: Millis,
 }
 
-pub struct Host {
+pub(crate) struct Host {
     pub cluster: usize,
     pub rank: u32,
     pub applied: u64,
@@ -44,13 +42,13 @@ pub struct Host {
 }
 
 impl Process {
-    pub fn uptime(&self, now: Millis) -> Duration {
+    pub(crate) fn uptime(&self, now: Millis) -> Duration {
         Duration::from_millis(now - self.started + self.clock_jump)
     }
 }
 
 impl Host {
-    pub fn new(cluster: usize, rank: u32, model: &Model, state: State, now: Millis) -> Host {
+    pub(crate) fn new(cluster: usize, rank: u32, model: &Model, state: State, now: Millis) -> Host {
         Host {
             cluster,
             rank,
@@ -63,7 +61,7 @@ impl Host {
         }
     }
 
-    pub fn start(&mut self, now: Millis, model: &Model, interval: Duration, bug: Option<Bug>, rng: &mut SimRng) {
+    pub(crate) fn start(&mut self, now: Millis, model: &Model, interval: Duration, bug: Option<Bug>, rng: &mut SimRng) {
         let mut settings = Settings {
             target: "sim://bucket".to_owned(),
             meta: Meta {
@@ -89,7 +87,7 @@ impl Host {
     }
 
     /// Applies all committed entries unless the member is partitioned, then reports its position to the uploader.
-    pub fn observe(&mut self, now: Millis, model: &Model, is_alone: bool, skew: Millis, bug: Option<Bug>) {
+    pub(crate) fn observe(&mut self, now: Millis, model: &Model, is_alone: bool, skew: Millis, bug: Option<Bug>) {
         let Some(process) = &mut self.process else { return };
         let (is_connected, at) = (now >= self.partitioned_until, process.uptime(now));
         if is_connected {
@@ -99,13 +97,14 @@ impl Host {
             at,
             wall: model.wall(now) + skew,
             applied: model.position(self.applied),
+            consistent_index: self.applied,
             confirmed: (is_connected || bug == Some(Bug::ConfirmsWithoutQuorum)).then_some(at),
             rank: self.rank,
             is_alone,
         });
     }
 
-    pub fn step(&mut self, now: Millis, model: &Model) -> Vec<Effect> {
+    pub(crate) fn step(&mut self, now: Millis, model: &Model) -> Vec<Effect> {
         let Some(process) = &mut self.process else { return Vec::new() };
         let (first, applied) = (self.wal_first, self.applied);
         process.uploader.step(process.uptime(now), &mut Wal { model, first, applied })

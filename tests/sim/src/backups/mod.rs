@@ -20,7 +20,7 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use backup::uploader::Timing;
+use backup::Timing;
 
 /// Virtual milliseconds since the start of a run.
 type Millis = u64;

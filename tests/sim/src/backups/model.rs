@@ -4,9 +4,9 @@ use std::path::Path;
 
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestHeader};
 use api::pb::raftpb::Entry;
-use backup::uploader::Position;
-use lifecycle::bootstrap::offline::OfflineApplier;
-use member::propose::{Body, wrap};
+use backup::Position;
+use lifecycle::OfflineApplier;
+use member::{Body, wrap_request};
 use prost::Message;
 use world::sim::SimDisk;
 
@@ -16,13 +16,13 @@ use crate::cluster::SimRng;
 const START_UNIX_MS: i64 = 1_700_000_000_000;
 
 #[derive(Clone)]
-pub struct Committed {
+pub(crate) struct Committed {
     pub entry: Entry,
     pub acknowledged: Millis,
     pub revision: i64,
 }
 
-pub struct Model {
+pub(crate) struct Model {
     pub id: u64,
     /// Equal for a cluster and its copies.
     pub family: usize,
@@ -39,7 +39,7 @@ pub struct Model {
 
 impl Model {
     /// Creates a cluster from a database image, or with an empty database.
-    pub fn new(id: u64, family: usize, image: Option<&[u8]>) -> Model {
+    pub(crate) fn new(id: u64, family: usize, image: Option<&[u8]>) -> Model {
         let (disk, path) = (SimDisk::new(), Path::new("/db"));
         image.inspect(|image| disk.install_file(path, image).expect("a healthy disk"));
         let database = OfflineApplier::open(&disk.dyn_disk(), path).expect("an intact database");
@@ -59,7 +59,7 @@ impl Model {
     }
 
     /// The same cluster, started from copies of its disks.
-    pub fn copy(&mut self) -> Model {
+    pub(crate) fn copy(&mut self) -> Model {
         Model {
             ancestors: self.ancestors.clone(),
             base: self.base,
@@ -70,29 +70,29 @@ impl Model {
         }
     }
 
-    pub fn head(&self) -> u64 {
+    pub(crate) fn head(&self) -> u64 {
         self.base.index + self.log.len() as u64
     }
 
-    pub fn get(&self, index: u64) -> Option<&Committed> {
+    pub(crate) fn get(&self, index: u64) -> Option<&Committed> {
         self.log.get(index.checked_sub(self.base.index + 1)? as usize)
     }
 
-    pub fn position(&self, index: u64) -> Position {
+    pub(crate) fn position(&self, index: u64) -> Position {
         let revision = self.get(index).map_or(self.base.revision, |committed| committed.revision);
         Position { index, revision }
     }
 
     /// The last index that was acknowledged before `time`.
-    pub fn index_before(&self, time: Millis) -> u64 {
+    pub(crate) fn index_before(&self, time: Millis) -> u64 {
         self.base.index + self.log.partition_point(|committed| committed.acknowledged < time) as u64
     }
 
-    pub fn hash(&self, revision: i64) -> u32 {
+    pub(crate) fn hash(&self, revision: i64) -> u32 {
         self.database.store().hash_kv(revision).expect("a revision of this cluster").hash
     }
 
-    pub fn wall(&self, now: Millis) -> u64 {
+    pub(crate) fn wall(&self, now: Millis) -> u64 {
         let (_, offset) = self
             .offsets
             .iter()
@@ -102,7 +102,7 @@ impl Model {
     }
 
     /// Each time at which the wall clock showed `wall`.
-    pub fn times_of(&self, wall: u64) -> impl Iterator<Item = Millis> {
+    pub(crate) fn times_of(&self, wall: u64) -> impl Iterator<Item = Millis> {
         let times = self
             .offsets
             .iter()
@@ -111,21 +111,21 @@ impl Model {
     }
 
     /// Commits a random put or delete with a unique request ID. A delete of a missing key creates no revision.
-    pub fn write(&mut self, now: Millis, rng: &mut SimRng) {
+    pub(crate) fn write(&mut self, now: Millis, rng: &mut SimRng) {
         let header = RequestHeader {
             id: rng.next_u64(),
             ..RequestHeader::default()
         };
         let key = format!("key{}", rng.below(8)).into();
         let data = if rng.one_in(4) {
-            wrap(
+            wrap_request(
                 &header,
                 Body::DeleteRange,
                 &DeleteRangeRequest { key, ..Default::default() }.encode_to_vec(),
             )
         } else {
             let value = header.id.to_string().into();
-            wrap(
+            wrap_request(
                 &header,
                 Body::Put,
                 &PutRequest {
@@ -140,7 +140,7 @@ impl Model {
     }
 
     /// Commits a new leader's empty entry, which is the same in every cluster.
-    pub fn elect(&mut self, now: Millis) {
+    pub(crate) fn elect(&mut self, now: Millis) {
         self.term += 1;
         self.commit(now, None);
     }
@@ -161,7 +161,7 @@ impl Model {
     }
 
     /// The database file after the last committed entry.
-    pub fn image(&mut self) -> Vec<u8> {
+    pub(crate) fn image(&mut self) -> Vec<u8> {
         self.database.commit().expect("a healthy disk");
         let view = self.database.store().backend().view().committed();
         let mut image = vec![0; view.image_size() as usize];

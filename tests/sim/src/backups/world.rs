@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::state::State;
-use backup::uploader::{Effect, Request, Response, TargetRequest};
-use backup::{Target, snapshot};
+use backup::{Effect, Request, Response, State, Target, TargetRequest};
 
 use super::bucket::Bucket;
 use super::checks::Ledger;
@@ -23,7 +21,7 @@ const NEVER: Millis = Millis::MAX;
 
 /// Each run draws a subset of these, so that some runs have few enough faults for the stricter checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     Crash,
     CleanStop,
     Partition,
@@ -55,7 +53,7 @@ const FAULTS: [(Fault, &str); 13] = [
     (Fault::Restore, "restored clusters"),
 ];
 
-pub struct World {
+pub(crate) struct World {
     pub now: Millis,
     pub rng: SimRng,
     pub bug: Option<Bug>,
@@ -76,7 +74,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, bug: Option<Bug>, is_verbose: bool) -> World {
+    pub(crate) fn new(seed: u64, bug: Option<Bug>, is_verbose: bool) -> World {
         let (mut rng, bucket) = (SimRng::new(seed), Bucket::default());
         let fault_percent = rng.pick(&[20, 40, 80]);
         let mut world = World {
@@ -102,17 +100,17 @@ impl World {
         world
     }
 
-    pub fn count(&mut self, name: &'static str) {
+    pub(crate) fn count(&mut self, name: &'static str) {
         *self.counts.entry(name).or_default() += 1;
     }
 
-    pub fn trace(&self, text: impl FnOnce() -> String) {
+    pub(crate) fn trace(&self, text: impl FnOnce() -> String) {
         if self.is_verbose {
             println!("{:6} {}", self.now, text());
         }
     }
 
-    pub fn run(mut self) -> Result<Counts, String> {
+    pub(crate) fn run(mut self) -> Result<Counts, String> {
         self.simulate().map_err(|violation| format!("at {} ms: {violation}", self.now))?;
         Ok(self.counts)
     }
@@ -152,7 +150,7 @@ impl World {
         self.final_check()
     }
 
-    pub fn is_alive(&self, cluster: usize) -> bool {
+    pub(crate) fn is_alive(&self, cluster: usize) -> bool {
         self.hosts.iter().any(|host| host.cluster == cluster && host.starts_at != NEVER)
     }
 
@@ -297,7 +295,7 @@ impl World {
                 let upload = self
                     .target
                     .create_object(&format!("{history}/{file}"), 0)
-                    .map(snapshot::Writer::new);
+                    .map(backup::SnapshotWriter::new);
                 let written =
                     upload.and_then(|mut writer| writer.write(&image.expect("a pinned snapshot")).and(writer.finish()));
                 written.map(|()| Response::Done)

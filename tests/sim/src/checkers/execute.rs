@@ -14,7 +14,7 @@ use super::Revision;
 use super::timeline::{Keys, Timeline, is_in_range};
 
 /// The execution of one request on a copy of the keys.
-pub struct Execution<'t> {
+pub(crate) struct Execution<'t> {
     timeline: &'t Timeline,
     before: Revision,
     keys: Keys,
@@ -24,7 +24,7 @@ pub struct Execution<'t> {
 
 impl<'t> Execution<'t> {
     /// Starts from the state at revision `before`.
-    pub fn new(timeline: &'t Timeline, before: Revision) -> Execution<'t> {
+    pub(crate) fn new(timeline: &'t Timeline, before: Revision) -> Execution<'t> {
         Execution {
             timeline,
             before,
@@ -34,7 +34,7 @@ impl<'t> Execution<'t> {
     }
 
     /// Executes the request and returns its response, without headers.
-    pub fn run(&mut self, request: &Request) -> Response {
+    pub(crate) fn run(&mut self, request: &Request) -> Response {
         match request {
             Request::RequestRange(range) => Response::ResponseRange(self.range(range)),
             Request::RequestPut(put) => Response::ResponsePut(self.put(put)),

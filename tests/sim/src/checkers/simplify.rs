@@ -57,7 +57,7 @@ impl Evidence {
 
 /// Resolves operations without a response where possible: drops reads and unobserved writes, and gives observed writes
 /// a response.
-pub fn simplify(operations: &[Operation]) -> Vec<Operation> {
+pub(crate) fn simplify(operations: &[Operation]) -> Vec<Operation> {
     let evidence = Evidence::of(operations);
     operations.iter().filter_map(|operation| resolve(operation, &evidence)).collect()
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
-use member::lease_call::Query;
+use member::LeaseQuery;
 
 use super::generator::RequestGenerator;
 use super::options::Options;
@@ -17,7 +17,7 @@ use crate::checkers::{Action, Done, Expect, Key, KeyResponse, Operation, Revisio
 
 /// A call in flight to a member.
 #[derive(Debug)]
-pub struct Call {
+pub(crate) struct Call {
     pub id: u64,
     pub host: usize,
     pub request: Request,
@@ -55,7 +55,7 @@ struct Client {
 }
 
 #[derive(Debug)]
-pub struct Clients {
+pub(crate) struct Clients {
     list: Vec<Client>,
     keys: std::ops::Range<u32>,
     hosts: u64,
@@ -78,7 +78,7 @@ pub struct Clients {
 
 impl Clients {
     /// Creates the workload's clients, plus one per host that probes its member with a write after the faults.
-    pub fn new(options: &Options) -> Clients {
+    pub(crate) fn new(options: &Options) -> Clients {
         let count = options.clients as usize + options.hosts();
         let value_bytes = if options.quota > 0 { 3_000 } else { 0 };
         let client = || Client {
@@ -105,7 +105,7 @@ impl Clients {
     }
 
     /// Generates a client's next call, and chooses the member for it.
-    pub fn next_call(&mut self, client: usize, now: Micros, rng: &mut SimRng) -> Call {
+    pub(crate) fn next_call(&mut self, client: usize, now: Micros, rng: &mut SimRng) -> Call {
         if rng.one_in(12) {
             self.list[client].host = rng.below(self.hosts) as usize;
         }
@@ -144,7 +144,7 @@ impl Clients {
     }
 
     /// Generates the write that shows that a member has recovered.
-    pub fn probe(&mut self, client: usize, host: usize, now: Micros) -> Call {
+    pub(crate) fn probe(&mut self, client: usize, host: usize, now: Micros) -> Call {
         let (key, action) = (Key(self.keys.start), Action::Put(Value(self.calls + 1)));
         self.begin_action(client, host, now, key, action)
     }
@@ -156,7 +156,7 @@ impl Clients {
     }
 
     /// The highest revision that any client has seen.
-    pub fn newest(&self) -> Revision {
+    pub(crate) fn newest(&self) -> Revision {
         self.list.iter().map(|client| client.generator.newest).max().unwrap_or(0)
     }
 
@@ -181,7 +181,12 @@ impl Clients {
                 return self.begin(client, host, now, CallKind::Lease(self.leases), request);
             }
             5 | 6 => {
-                let query = rng.pick(&[Query::Renew, Query::Renew, Query::Renew, Query::TimeToLive { keys: false }]);
+                let query = rng.pick(&[
+                    LeaseQuery::Renew,
+                    LeaseQuery::Renew,
+                    LeaseQuery::Renew,
+                    LeaseQuery::TimeToLive { keys: false },
+                ]);
                 return self.begin(client, host, now, CallKind::Lease(lease), Request::Lease(lease, query));
             }
             // Attach one of several keys to the lease.
@@ -213,7 +218,7 @@ impl Clients {
     }
 
     /// The lease of a pending call, if it existed when the call started and has not been revoked.
-    pub fn live_lease(&self, id: u64) -> Option<i64> {
+    pub(crate) fn live_lease(&self, id: u64) -> Option<i64> {
         let pending = self.pending.get(&id)?;
         match pending.kind {
             CallKind::Lease(lease) if self.lease_checker.is_alive_since(lease, nanos(pending.call)) => Some(lease),
@@ -223,7 +228,7 @@ impl Clients {
 
     /// Records a reply. Returns the client, which can start its next call, and whether it got a KV response. Returns
     /// `None` if the call has already timed out.
-    pub fn on_reply(&mut self, id: u64, reply: &Reply, now: Micros) -> Option<(usize, bool)> {
+    pub(crate) fn on_reply(&mut self, id: u64, reply: &Reply, now: Micros) -> Option<(usize, bool)> {
         let pending = self.pending.remove(&id)?;
         let client = pending.client;
         if let CallKind::Lease(id) = pending.kind {
@@ -269,7 +274,7 @@ impl Clients {
     }
 
     /// Records a timeout and returns the client. The call's outcome is unknown: it may still take effect.
-    pub fn on_timeout(&mut self, id: u64) -> Option<usize> {
+    pub(crate) fn on_timeout(&mut self, id: u64) -> Option<usize> {
         let pending = self.pending.remove(&id)?;
         if let CallKind::Key(key, action, _) = pending.kind {
             self.record(&pending, key, action, None);
@@ -278,7 +283,7 @@ impl Clients {
     }
 
     /// Times out all pending calls.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         for id in self.pending.keys().copied().collect::<Vec<_>>() {
             self.on_timeout(id);
         }
@@ -286,13 +291,13 @@ impl Clients {
 
     /// Weakens the history because the cluster may lose acknowledged writes: each write's outcome becomes unknown, and
     /// reads are dropped.
-    pub fn mark_outcomes_unknown(&mut self) {
+    pub(crate) fn mark_outcomes_unknown(&mut self) {
         self.history.retain(|operation| operation.action != Action::Get);
         self.history.iter_mut().for_each(|operation| operation.done = None);
     }
 
     /// Starts a new history on fresh keys, because the cluster may have lost acknowledged writes.
-    pub fn start_new_history(&mut self) {
+    pub(crate) fn start_new_history(&mut self) {
         self.finish();
         self.earlier_history = std::mem::take(&mut self.history);
         let count = self.keys.end - self.keys.start;
@@ -300,7 +305,7 @@ impl Clients {
     }
 
     /// The register keys of the current history.
-    pub fn keys(&self) -> impl Iterator<Item = Key> + use<> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + use<> {
         self.keys.clone().map(Key)
     }
 
@@ -326,7 +331,7 @@ impl Clients {
         self.list[client].seen.insert(key, seen);
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 }

@@ -4,12 +4,8 @@
 
 use std::time::Duration;
 
-use lifecycle::bootstrap;
-use lifecycle::recheck::{Recheck, Step};
-use lifecycle::repair::{Evidence, Quarantine, REPEAT_WINDOW};
-use lifecycle::scrub::{Progress, Scrub};
-use world::Disk;
-use world::recovery::uncounted;
+use lifecycle::{Evidence, Quarantine, REPEAT_WINDOW, Recheck, RecheckStep, Scrub, ScrubProgress};
+use world::{Disk, uncounted};
 
 use super::SECOND;
 use super::disks::copy;
@@ -69,11 +65,13 @@ impl Cluster {
         let quarantine = self.hosts[host].process.as_ref().and_then(|process| process.quarantine.as_ref());
         if quarantine.is_some_and(Quarantine::is_refutable) {
             let mut recheck = Recheck::new(&config.repair_files(&disk));
-            while recheck.step(Duration::ZERO, &handles) == Step::More {}
+            while recheck.step(Duration::ZERO, &handles) == RecheckStep::More {}
         }
-        match std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != Progress::More) {
-            Some(Progress::Damaged(found)) => self.fail(format!("m{host} finds damage in intact files: {found:?}")),
-            Some(Progress::Clean) => self.reach("a scrub found no damage"),
+        match std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != ScrubProgress::More) {
+            Some(ScrubProgress::Damaged(found)) => {
+                self.fail(format!("m{host} finds damage in intact files: {found:?}"))
+            }
+            Some(ScrubProgress::Clean) => self.reach("a scrub found no damage"),
             _ => {}
         }
     }
@@ -120,7 +118,7 @@ impl Cluster {
         self.hosts[host].kill(&mut self.rng);
         self.schedule_restart(host);
         let (disk, path) = (copy(&self.hosts[host].disk), config.db_path());
-        let opened = uncounted(|| bootstrap::open(&copy(&disk).dyn_disk(), &config, Duration::ZERO, 0));
+        let opened = uncounted(|| lifecycle::open(&copy(&disk).dyn_disk(), &config, Duration::ZERO, 0));
         // After a failed write to the checksum file, only the other members' hashes would show a changed value.
         let Some(size) = opened
             .ok()

@@ -8,10 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::pb::raftpb::{Entry, HardState};
-use lifecycle::bootstrap::{self, Config, OpenError};
-use world::Disk;
-use world::recovery::uncounted;
+use lifecycle::{Config, OpenError};
 use world::sim::{Fate, SimDisk};
+use world::{Disk, uncounted};
 
 use super::rng::SimRng;
 use super::run::Cluster;
@@ -45,7 +44,7 @@ impl LogState {
 /// Runs startup on a copy, so that `disk` stays unchanged.
 pub(super) fn read_log_state(disk: &SimDisk, config: &Config) -> Result<LogState, OpenError> {
     let copy = copy(disk);
-    let start = uncounted(|| bootstrap::open(&copy.dyn_disk(), config, Duration::ZERO, 0))?.start;
+    let start = uncounted(|| lifecycle::open(&copy.dyn_disk(), config, Duration::ZERO, 0))?.start;
     Ok(LogState {
         hard_state: start.hard_state,
         before: (start.snapshot.0.0, start.snapshot.1.0),

@@ -4,7 +4,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
 use api::pb::raftpb;
-use lifecycle::removal::Probe;
+use lifecycle::Probe;
 
 use super::Micros;
 use super::incarnation::{Image, Work};
@@ -15,7 +15,7 @@ use super::requests::{Reply, Request};
 pub(super) enum Event {
     Start(usize),
     /// The next action of the process that started at this time.
-    Lifecycle(usize, Micros, Box<lifecycle::machine::Action>),
+    Lifecycle(usize, Micros, Box<lifecycle::Action>),
     Tick(usize, u64),
     Work(usize, u64, Work),
     /// A Raft message arrives: the sender's host, the receiver's host, and the message.
@@ -90,7 +90,7 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
-    pub fn push(&mut self, at: Micros, event: Event) {
+    pub(crate) fn push(&mut self, at: Micros, event: Event) {
         self.last_sequence += 1;
         let sequence = self.last_sequence;
         let event = Box::new(event);
@@ -98,12 +98,12 @@ impl EventQueue {
     }
 
     /// Cancels the events for which `keep` returns false.
-    pub fn retain(&mut self, keep: impl Fn(&Event) -> bool) {
+    pub(crate) fn retain(&mut self, keep: impl Fn(&Event) -> bool) {
         self.heap.retain(|Reverse(scheduled)| keep(&scheduled.event));
     }
 
     /// Removes the earliest event. Events with equal times leave in the order in which they were pushed.
-    pub fn pop(&mut self) -> Option<(Micros, Event)> {
+    pub(crate) fn pop(&mut self) -> Option<(Micros, Event)> {
         self.heap.pop().map(|Reverse(scheduled)| (scheduled.at, *scheduled.event))
     }
 }

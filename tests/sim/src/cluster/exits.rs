@@ -59,7 +59,7 @@ impl Cluster {
         self.schedule_restart(host);
     }
 
-    pub fn schedule_restart(&mut self, host: usize) {
+    pub(crate) fn schedule_restart(&mut self, host: usize) {
         self.refuse_connections(host);
         let (min, max) = self.options.down;
         let after = self.rng.between(min, max);

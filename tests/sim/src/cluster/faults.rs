@@ -1,8 +1,7 @@
 //! Injects faults, and ends the fault phase.
 
 use api::pb::raftpb;
-use member::propose::Body;
-use member::replicate::Input;
+use member::{Body, Input};
 use world::sim::Fault;
 
 use super::SECOND;

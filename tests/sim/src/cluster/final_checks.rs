@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use member::fitness::Verdict;
+use member::Verdict;
 
 use super::Report;
 use super::incarnation::{Incarnation, Stop};
@@ -31,7 +31,7 @@ impl Cluster {
         self.all_are_probed()
             && self.clients.is_idle()
             && running.iter().all(|incarnation| {
-                let is_fit = incarnation.parts.progress.verdict() == Verdict::Fit;
+                let is_fit = incarnation.parts.progress.condition.verdict() == Verdict::Fit;
                 is_fit
                     && incarnation.is_idle()
                     && incarnation.applied() == applied
@@ -71,7 +71,7 @@ impl Cluster {
                         incarnation.parts.duties.is_published(),
                         incarnation.parts.lessor.len(),
                         self.probed[number],
-                        incarnation.parts.progress.verdict(),
+                        incarnation.parts.progress.condition.verdict(),
                     );
                 }
             }

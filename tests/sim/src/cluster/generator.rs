@@ -15,7 +15,7 @@ use crate::checkers::responses;
 
 const KEYS: u64 = 7;
 /// The key and range end that cover all generated keys.
-pub const RANGE: (&[u8], &[u8]) = (b"u/", b"u0");
+pub(crate) const RANGE: (&[u8], &[u8]) = (b"u/", b"u0");
 
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("u/{number}"))

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use api::MemberId;
-use member::fitness::{Delays, Report, Settings, Transfer, TransferCause, Verdict};
-use member::replicate::Input;
+use member::{Delays, FitnessSettings, Input, Report, Transfer, TransferCause, Verdict};
 
 use super::SECOND;
 use super::events::Event;
@@ -31,13 +30,13 @@ pub enum FitnessPolicy {
 }
 
 impl FitnessPolicy {
-    pub(super) fn settings(self, member: MemberId, incarnation: u64) -> Option<Settings> {
+    pub(super) fn settings(self, member: MemberId, incarnation: u64) -> Option<FitnessSettings> {
         let variant = match self {
             FitnessPolicy::None => return None,
             FitnessPolicy::Default => 1,
             FitnessPolicy::Varied => (member.0 >> 16).wrapping_add(incarnation),
         };
-        Some(Settings {
+        Some(FitnessSettings {
             steps_aside: !variant.is_multiple_of(7),
             priority: [0, 50, 50, 100][variant as usize % 4],
             delays: DELAYS,
@@ -46,7 +45,7 @@ impl FitnessPolicy {
 }
 
 /// A replicator's effect that concerns fitness.
-pub enum FitnessEffect {
+pub(crate) enum FitnessEffect {
     Report(Box<Report>),
     CheckPaths,
     Verdict(Verdict),
@@ -150,7 +149,7 @@ impl Cluster {
         let interval = match transfer.cause {
             TransferCause::CannotReplicate => DELAYS
                 .transfer_interval
-                .min(member::fitness::limiter::OUTAGE_ELECTIONS * self.hosts[host].config.election()),
+                .min(member::OUTAGE_ELECTIONS * self.hosts[host].config.election()),
             _ => DELAYS.transfer_interval,
         };
         let interval = interval - Duration::from_micros(self.options.tick + 1_000);

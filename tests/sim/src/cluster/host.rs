@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lifecycle::bootstrap::{Config, ExistingCluster};
+use lifecycle::{Config, ExistingCluster};
 use world::sim::{Fault, SimDisk};
 
 use super::Micros;
@@ -21,7 +21,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// Tests pin lower seeds, whose runs must not change.
 const FIRST_UNPINNED_SEED: u64 = 100_000;
 
-pub struct Host {
+pub(crate) struct Host {
     /// Whether a member should be running on this host.
     pub is_member: bool,
     /// Whether the host runs the previous minor version.
@@ -54,7 +54,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(number: usize, options: &Options, rng: &mut SimRng) -> Host {
+    pub(crate) fn new(number: usize, options: &Options, rng: &mut SimRng) -> Host {
         let drift = rng.below(2 * options.drift + 1) as i64 - options.drift as i64;
         Host {
             is_member: number < options.members,
@@ -78,7 +78,7 @@ impl Host {
         }
     }
 
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.incarnation.is_some() || self.process.is_some()
     }
 
@@ -86,7 +86,7 @@ impl Host {
     ///
     /// # Errors
     /// As for [`Incarnation::open`].
-    pub fn start(&mut self, now: Micros, options: &Options, rng: &mut SimRng) -> Result<(), Stop> {
+    pub(crate) fn start(&mut self, now: Micros, options: &Options, rng: &mut SimRng) -> Result<(), Stop> {
         assert!(self.incarnation.is_none(), "the member is already running");
         if options.settings_change && self.incarnations > 0 {
             self.config.snapshot_count = rng.pick(&[15, 40, 1_000]);
@@ -118,7 +118,7 @@ impl Host {
 
     /// The term and index of the last entry that a stopped member would recover even after a power loss. The disk stays
     /// unchanged.
-    pub fn synced_log_end(&self) -> Option<(u64, u64)> {
+    pub(crate) fn synced_log_end(&self) -> Option<(u64, u64)> {
         let state = disks::read_log_state(&self.disk.crash_losing_all(), &self.config).ok()?;
         let (index, term) = state.before;
         let last = state.entries.last();
@@ -126,7 +126,7 @@ impl Host {
     }
 
     /// Pauses the member for `duration`. With `clock_stopped`, its monotonic clock pauses too.
-    pub fn pause(&mut self, now: Micros, duration: Micros, clock_stopped: bool) {
+    pub(crate) fn pause(&mut self, now: Micros, duration: Micros, clock_stopped: bool) {
         self.was_paused = true;
         self.resume(now);
         self.paused_until = now + duration;
@@ -135,19 +135,19 @@ impl Host {
     }
 
     /// Ends the current pause, if any.
-    pub fn resume(&mut self, now: Micros) {
+    pub(crate) fn resume(&mut self, now: Micros) {
         if std::mem::take(&mut self.clock_stopped) {
             self.clock_origin -= self.pause_remaining(now);
         }
         self.paused_until = 0;
     }
 
-    pub fn pause_remaining(&self, now: Micros) -> Micros {
+    pub(crate) fn pause_remaining(&self, now: Micros) -> Micros {
         self.paused_until.saturating_sub(now)
     }
 
     /// The time since the incarnation started, by the host's drifting clock.
-    pub fn clock(&self, now: Micros) -> Duration {
+    pub(crate) fn clock(&self, now: Micros) -> Duration {
         let elapsed = (now - self.clock_origin) as i64;
         Duration::from_micros(
             (elapsed + elapsed / 1_000_000 * self.drift + elapsed % 1_000_000 * self.drift / 1_000_000) as u64,
@@ -155,58 +155,58 @@ impl Host {
     }
 
     /// The virtual time between two Raft ticks on this host.
-    pub fn tick(&self, options: &Options) -> Micros {
+    pub(crate) fn tick(&self, options: &Options) -> Micros {
         (options.tick as i64 * 1_000_000 / (1_000_000 + self.drift)) as Micros
     }
 
     /// Whether every disk call fails, as after an injected power cut or kill. That explains the member's exit.
-    pub fn is_disk_dead(&self) -> bool {
+    pub(crate) fn is_disk_dead(&self) -> bool {
         use world::Disk;
         self.disk.exists(Path::new("/data")).is_err()
     }
 
     /// Whether the disk may have returned an error that makes the member exit.
-    pub fn is_disk_failing(&self) -> bool {
+    pub(crate) fn is_disk_failing(&self) -> bool {
         self.is_full || self.disk.is_off() || self.fails_at.is_some_and(|call| self.disk.calls() >= call)
     }
 
     /// Makes one of the next `calls` disk calls fail with EIO.
-    pub fn fail_within(&mut self, calls: u64, rng: &mut SimRng) {
+    pub(crate) fn fail_within(&mut self, calls: u64, rng: &mut SimRng) {
         let at = self.disk.calls() + 1 + rng.below(calls);
         self.disk.fault_at(at, Fault::Errno(world::sim::EIO));
         self.fails_at = Some(self.fails_at.map_or(at, |before| before.min(at)));
     }
 
     /// Leaves only `free` bytes on the disk.
-    pub fn fill_disk(&mut self, free: u64) {
+    pub(crate) fn fill_disk(&mut self, free: u64) {
         self.disk.set_free_bytes(Some(free));
         self.is_full = true;
     }
 
     /// Cancels all scheduled disk faults, and lifts the space limit.
-    pub fn heal_disk(&mut self) {
+    pub(crate) fn heal_disk(&mut self) {
         self.disk.clear_faults();
         self.free_disk();
     }
 
-    pub fn free_disk(&mut self) {
+    pub(crate) fn free_disk(&mut self) {
         self.disk.set_free_bytes(None);
         self.is_full = false;
     }
 
     /// Ends an incarnation that a power cut or kill has already hit during a disk call.
-    pub fn finish_crash(&mut self, rng: &mut SimRng) {
+    pub(crate) fn finish_crash(&mut self, rng: &mut SimRng) {
         self.killed = !self.disk.is_off();
         self.terminate(rng);
     }
 
-    pub fn power_cut(&mut self, rng: &mut SimRng) {
+    pub(crate) fn power_cut(&mut self, rng: &mut SimRng) {
         self.disk.power_off();
         self.terminate(rng);
     }
 
     /// Kills the process as SIGKILL does: unsynced writes survive in the page cache.
-    pub fn kill(&mut self, rng: &mut SimRng) {
+    pub(crate) fn kill(&mut self, rng: &mut SimRng) {
         self.killed = true;
         self.terminate(rng);
     }
@@ -232,26 +232,26 @@ impl Host {
     }
 
     /// Configures this host for a new member that joins a running cluster.
-    pub fn join(&mut self, existing: ExistingCluster) {
+    pub(crate) fn join(&mut self, existing: ExistingCluster) {
         self.config.join(existing);
         self.is_member = true;
         self.is_old = false;
     }
 
     /// Restores the original bootstrap flags.
-    pub fn forget_join(&mut self, number: usize, options: &Options) {
+    pub(crate) fn forget_join(&mut self, number: usize, options: &Options) {
         self.config.initial_cluster = config(number, options).initial_cluster;
         (self.config.join_existing, self.config.existing) = (false, None);
         self.config.formation = 0;
     }
 
     /// Gives a stopped host a disk without pending faults.
-    pub fn replace_disk(&mut self, disk: SimDisk) {
+    pub(crate) fn replace_disk(&mut self, disk: SimDisk) {
         (self.disk, self.fails_at, self.is_full) = (disk, None, false);
     }
 
     /// Removes the member permanently and wipes its disk.
-    pub fn clear(&mut self, number: usize) {
+    pub(crate) fn clear(&mut self, number: usize) {
         self.disk.power_off();
         self.incarnation = None;
         self.process = None;
@@ -262,29 +262,29 @@ impl Host {
     }
 
     /// Cuts the power, and replaces the disk with an older copy.
-    pub fn roll_back_disk(&mut self, copy: SimDisk, rng: &mut SimRng) {
+    pub(crate) fn roll_back_disk(&mut self, copy: SimDisk, rng: &mut SimRng) {
         self.power_cut(rng);
         self.disk = copy;
     }
 
     /// Schedules a power cut or a kill for one of the next `calls` disk calls.
-    pub fn crash_within(&mut self, calls: u64, fault: Fault, rng: &mut SimRng) {
+    pub(crate) fn crash_within(&mut self, calls: u64, fault: Fault, rng: &mut SimRng) {
         let at = self.disk.calls() + 1 + rng.below(calls);
         self.disk.fault_at(at, fault);
     }
 }
 
 /// The wall-clock time at virtual time `now`.
-pub fn unix_ms(now: Micros) -> u64 {
+pub(crate) fn unix_ms(now: Micros) -> u64 {
     START_UNIX_MS + now / 1_000
 }
 
-pub fn peer_url(number: usize) -> String {
+pub(crate) fn peer_url(number: usize) -> String {
     format!("http://10.0.0.{}:2380", number + 1)
 }
 
 /// A host's second peer URL, to which a member update can move its member.
-pub fn other_peer_url(number: usize) -> String {
+pub(crate) fn other_peer_url(number: usize) -> String {
     format!("http://10.0.1.{}:2380", number + 1)
 }
 

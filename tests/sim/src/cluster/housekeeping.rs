@@ -8,8 +8,7 @@ use std::sync::LazyLock;
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
-use member::cluster::Version;
-use member::propose::Body;
+use member::{Body, Version};
 use prost::Message;
 
 use super::incarnation::Incarnation;
@@ -175,7 +174,7 @@ impl Cluster {
             "a downgrade request is sent: enable {}",
             [u64::from(target.is_some()), 0, 0, 0],
         );
-        self.propose(vec![(Body::DowngradeInfoSet, member::duties::set_downgrade(target))]);
+        self.propose(vec![(Body::DowngradeInfoSet, member::set_downgrade(target))]);
     }
 
     /// Recovers from a NOSPACE alarm: compacts, defragments, and disarms the alarm once the databases have shrunk.

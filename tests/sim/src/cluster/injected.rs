@@ -8,7 +8,7 @@ use std::path::Path;
 use api::RaftIndex;
 use api::pb::raftpb::HardState;
 use backend::{Bucket, RevisionKey, schema};
-use member::replicate::{Committed, LogBatch};
+use member::{Committed, LogBatch};
 use world::DynDisk;
 use world::sim::SimDisk;
 
@@ -293,9 +293,9 @@ impl Incarnation {
         let base_index = self.base_index;
         let entries = self.parts.start.entries.iter().rev();
         let mut puts = entries.filter(|entry| entry.index.unwrap_or(0) <= base_index).filter_map(|entry| {
-            let decoded = member::request::decode(entry.data.clone()?).ok()?;
+            let decoded = member::decode_request(entry.data.clone()?).ok()?;
             match decoded.request {
-                member::request::Request::Put(put) if put.lease == 0 => Some(put),
+                member::Request::Put(put) if put.lease == 0 => Some(put),
                 _ => None,
             }
         });
@@ -324,7 +324,7 @@ impl Incarnation {
 /// [`InjectedBug::ChangeEarly`]: swaps each membership change with the entry before it.
 pub(super) fn apply_conf_change_early(entries: &mut [Committed]) {
     for at in 1..entries.len() {
-        if entries[at].kind == member::replicate::EntryKind::ConfChange {
+        if entries[at].kind == member::EntryKind::ConfChange {
             let (before, change) = (entries[at - 1].clone(), entries[at].clone());
             (entries[at - 1].kind, entries[at - 1].data) = (change.kind, change.data);
             (entries[at].kind, entries[at].data) = (before.kind, before.data);

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use member::maintenance::compaction::Mode;
+use member::CompactionMode;
 
 use super::Micros;
 use super::incarnation::StateHash;
 
 /// The first observation of each fact. Where a host index is stored, it is that of the observer.
 #[derive(Debug, Default)]
-pub struct Invariants {
+pub(crate) struct Invariants {
     leaders: BTreeMap<u64, (u64, usize)>,
     entries: BTreeMap<u64, (u64, u32, usize)>,
     /// The index of each request, by its ID.
@@ -26,12 +26,12 @@ pub struct Invariants {
 impl Invariants {
     /// Whether `term` is after the rollback's term, and no such term has had a leader yet. Until one has, the old
     /// leader may still acknowledge writes that the cluster is about to lose.
-    pub fn is_first_term_after_rollback(&self, term: u64) -> bool {
+    pub(crate) fn is_first_term_after_rollback(&self, term: u64) -> bool {
         let next_term = self.rollback_term + 1;
         self.rollback_term > 0 && term >= next_term && self.leaders.range(next_term..).next().is_none()
     }
 
-    pub fn has_leader(&self, term: u64) -> bool {
+    pub(crate) fn has_leader(&self, term: u64) -> bool {
         self.leaders.contains_key(&term)
     }
 
@@ -39,7 +39,7 @@ impl Invariants {
     ///
     /// # Errors
     /// If the term already had another leader.
-    pub fn leader(&mut self, host: usize, term: u64, leader: u64) -> Result<(), String> {
+    pub(crate) fn leader(&mut self, host: usize, term: u64, leader: u64) -> Result<(), String> {
         if leader == 0 {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl Invariants {
     ///
     /// # Errors
     /// If a different entry was committed at that index.
-    pub fn committed(&mut self, host: usize, (index, term, checksum): (u64, u64, u32)) -> Result<(), String> {
+    pub(crate) fn committed(&mut self, host: usize, (index, term, checksum): (u64, u64, u32)) -> Result<(), String> {
         if term <= self.rollback_term {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl Invariants {
     ///
     /// # Errors
     /// If the request was already committed at another index.
-    pub fn request(&mut self, (id, index, term): (u64, u64, u64)) -> Result<(), String> {
+    pub(crate) fn request(&mut self, (id, index, term): (u64, u64, u64)) -> Result<(), String> {
         if term <= self.rollback_term {
             return Ok(());
         }
@@ -88,7 +88,7 @@ impl Invariants {
     ///
     /// # Errors
     /// If another member, or an earlier incarnation of this one, had a different state at that index.
-    pub fn state(&mut self, host: usize, (index, term): (u64, u64), state: StateHash) -> Result<(), String> {
+    pub(crate) fn state(&mut self, host: usize, (index, term): (u64, u64), state: StateHash) -> Result<(), String> {
         if term <= self.rollback_term {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Invariants {
     ///
     /// # Errors
     /// If another member computed a different hash.
-    pub fn compacted(&mut self, host: usize, hash: mvcc::HashKv) -> Result<(), String> {
+    pub(crate) fn compacted(&mut self, host: usize, hash: mvcc::HashKv) -> Result<(), String> {
         if self.rollback_term > 0 {
             return Ok(());
         }
@@ -120,7 +120,7 @@ impl Invariants {
         }
     }
 
-    pub fn revision(&mut self, revision: i64, now: Micros) {
+    pub(crate) fn revision(&mut self, revision: i64, now: Micros) {
         self.revisions.entry(revision).or_insert(now);
     }
 
@@ -128,14 +128,14 @@ impl Invariants {
     ///
     /// # Errors
     /// If it deletes revisions that the retention setting must keep.
-    pub fn retention(&self, mode: Mode, revision: i64, now: Micros, drift: u64) -> Result<(), String> {
+    pub(crate) fn retention(&self, mode: CompactionMode, revision: i64, now: Micros, drift: u64) -> Result<(), String> {
         let age = self.revisions.get(&revision).map(|applied| now - applied);
         let newest = self.revisions.last_key_value().map_or(revision, |(newest, _)| *newest);
         let is_kept = match mode {
-            Mode::Periodic(period) => {
+            CompactionMode::Periodic(period) => {
                 age.is_none_or(|age| u128::from(age * (1_000_000 + drift) / 1_000_000) >= period.as_micros())
             }
-            Mode::Revision { keep, .. } => newest - revision >= keep,
+            CompactionMode::Revision { keep, .. } => newest - revision >= keep,
         };
         if is_kept {
             Ok(())
@@ -147,7 +147,7 @@ impl Invariants {
     }
 
     /// Records a disk rollback in `term`. Members may have committed different entries up to that term.
-    pub fn record_rollback(&mut self, term: u64) {
+    pub(crate) fn record_rollback(&mut self, term: u64) {
         self.rollback_term = term;
         self.entries.clear();
         self.requests.clear();
@@ -155,17 +155,17 @@ impl Invariants {
     }
 
     /// Resets the leaders after `--force-new-cluster`, because the survivor may reuse terms that other members led.
-    pub fn forget_leaders(&mut self) {
+    pub(crate) fn forget_leaders(&mut self) {
         self.leaders.clear();
     }
 
     /// The number of terms that had a leader.
-    pub fn terms(&self) -> usize {
+    pub(crate) fn terms(&self) -> usize {
         self.leaders.len()
     }
 
     /// The highest committed index.
-    pub fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 }

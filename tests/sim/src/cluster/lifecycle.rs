@@ -9,19 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use lifecycle::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed, repair};
-use lifecycle::join::{Admissions, Admit};
-use lifecycle::machine::{
-    Action, End, Entry, Event, Lifecycle, Observation, Phase, Response, Settings, Status, Storage, Survey, Task,
-    reported_members, token_hash,
+use lifecycle::{
+    Action, Admissions, Admit, End, Entry, Event, Evidence, ExistingCluster, Lifecycle, Observation, OpenError, Phase,
+    Quarantine, Response, Settings, Status, Storage, Survey, Task, Unconfirmed, reported_members, token_hash,
 };
-use lifecycle::repair::{Evidence, Quarantine};
-use member::cluster::{Member, MemberChange};
-use member::fitness::Verdict;
-use member::propose::Body;
-use member::replicate::Input;
-use world::recovery::uncounted;
-use world::{Disk, DynDisk};
+use member::{Body, Input, Member, MemberChange, Verdict};
+use world::{Disk, DynDisk, uncounted};
 
 use super::disks::copy;
 use super::events;
@@ -38,7 +31,7 @@ use late_volume::LateVolume;
 const FOREIGN: ClusterId = ClusterId(0xf0);
 
 /// What a host's process holds besides its member.
-pub struct Process {
+pub(crate) struct Process {
     /// Distinguishes it from the host's earlier processes.
     started: Micros,
     lifecycle: Lifecycle,
@@ -120,7 +113,7 @@ impl Cluster {
         let (next, holds_snapshots) = (lifecycle.step(now, event), lifecycle.holds_snapshots());
         lifecycle.take_notes();
         if let Some(running) = &self.hosts[host].incarnation {
-            running.parts.progress.hold_snapshots(holds_snapshots);
+            running.parts.progress.snapshots.hold(holds_snapshots);
         }
         if is_hash && matches!(next, Action::RequestCopy { .. }) {
             self.reach("a second voter confirmed a donor");
@@ -189,11 +182,11 @@ impl Cluster {
     /// corruption does. The disk stays unchanged.
     fn diagnose(&self, host: usize) -> Option<OpenError> {
         let (disk, config) = (copy(&self.hosts[host].disk).dyn_disk(), &self.hosts[host].config);
-        let opened = match uncounted(|| bootstrap::open(&disk, config, Duration::ZERO, 0)) {
+        let opened = match uncounted(|| lifecycle::open(&disk, config, Duration::ZERO, 0)) {
             Ok(opened) => opened,
             Err(error) => return error.evidence().map(|_| error),
         };
-        let found = repair::quarantine_of(&opened, &config.repair_files(&disk)).ok().flatten()?;
+        let found = lifecycle::quarantine_of(&opened, &config.repair_files(&disk)).ok().flatten()?;
         (found.is_distrusted || opened.backend.damage().is_some())
             .then_some(OpenError::Lost(Evidence::Database, found.detail))
     }
@@ -206,7 +199,7 @@ impl Cluster {
         let (disk, config) = (self.hosts[host].disk.dyn_disk(), self.hosts[host].config.clone());
         let files = config.repair_files(&disk);
         if entry == Entry::Stored {
-            if bootstrap::is_empty(&disk, &config).map_err(stop)? {
+            if lifecycle::is_empty(&disk, &config).map_err(stop)? {
                 if !self.has_bug(InjectedBug::EmptiedMemberVotes) {
                     return Ok(Some(Event::Empty));
                 }
@@ -237,7 +230,7 @@ impl Cluster {
             self.hosts[host].process = None;
             return Ok(None);
         };
-        let found = repair::quarantine_of(&running.parts, &files).map_err(stop)?;
+        let found = lifecycle::quarantine_of(&running.parts, &files).map_err(stop)?;
         let contact = running
             .parts
             .first_contact(Unconfirmed::new(&disk, &config).exists().map_err(stop)?);
@@ -285,9 +278,9 @@ impl Cluster {
             member: running.member,
             members: running.parts.cluster.members(),
             leader: MemberId(running.leader().1),
-            is_current: running.parts.progress.current_at().is_some_and(is_recent) || self.is_current(host),
-            is_fit: running.parts.progress.verdict() == Verdict::Fit,
-            snapshot_index: running.parts.progress.recorded_snapshot(),
+            is_current: running.parts.progress.condition.current_at().is_some_and(is_recent) || self.is_current(host),
+            is_fit: running.parts.progress.condition.verdict() == Verdict::Fit,
+            snapshot_index: running.parts.progress.snapshots.recorded(),
             quarantine,
         }
     }
@@ -455,11 +448,11 @@ impl Cluster {
         if self.process(host).checkpoint.is_none() {
             let running = self.hosts[host].incarnation.as_mut().expect("the member is running");
             let index = running.parts.wal.start_segment().map_err(stop)? + 1;
-            running.parts.progress.want_snapshot(index);
+            running.parts.progress.snapshots.want(index);
             self.process(host).checkpoint = Some((index, self.now + 5 * SECOND));
         }
         let (index, deadline) = self.process(host).checkpoint.expect("it has just been set");
-        let is_recorded = self.member_at(host).parts.progress.recorded_snapshot() >= index;
+        let is_recorded = self.member_at(host).parts.progress.snapshots.recorded() >= index;
         if !is_recorded && self.now < deadline {
             let (body, raw) = (Body::AuthStatus, Vec::new());
             self.with_member(host, None, |running, out| {

@@ -5,8 +5,8 @@
 //! appears.
 
 use api::MemberId;
-use lifecycle::bootstrap::ExistingCluster;
-use member::cluster::{Member, MemberChange, id};
+use lifecycle::ExistingCluster;
+use member::{Member, MemberChange};
 
 use super::SECOND;
 use super::events::Event;
@@ -231,7 +231,7 @@ impl Cluster {
 
 pub(super) fn add_request(url: String, is_learner: bool, unix_ms: u64) -> MemberChange {
     let urls = vec![url];
-    let id = id::member_id(&urls, "etcd-cluster", Some(unix_ms));
+    let id = member::derive_member_id(&urls, "etcd-cluster", Some(unix_ms));
     MemberChange::Add(Member {
         id: id.0,
         peer_urls: urls,

@@ -63,7 +63,7 @@ pub use options::{Operations, Options, Settings};
 pub use parts::{PARTS, shrink};
 pub use policies::Policies;
 pub use rng::SimRng;
-use world::recovery::RecoveryPath;
+use world::RecoveryPath;
 
 /// Virtual time since the start of a run, in microseconds.
 pub type Micros = u64;
@@ -122,7 +122,7 @@ impl Report {
             contradicted: cluster.contradicted,
             took: cluster.now,
             reached: cluster.reached.clone(),
-            recoveries: world::recovery::take_counts(),
+            recoveries: world::take_recovery_counts(),
             happened: cluster.trace.happened.clone(),
         }
     }

@@ -7,7 +7,7 @@ use super::{Micros, SECOND};
 
 /// Each ordered pair of hosts has its own link.
 #[derive(Debug)]
-pub struct Network {
+pub(crate) struct Network {
     members: usize,
     cut: Vec<bool>,
     /// Per link, the size in bytes above which it loses messages.
@@ -28,7 +28,7 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(options: &Options) -> Network {
+    pub(crate) fn new(options: &Options) -> Network {
         let links = options.hosts() * options.hosts();
         Network {
             members: options.hosts(),
@@ -49,7 +49,13 @@ impl Network {
 
     /// The arrival times of the copies of a message that is sent now. Empty if it is lost. With `once`, it is never
     /// duplicated.
-    pub fn arrivals(&mut self, now: Micros, (from, to): (usize, usize), once: bool, rng: &mut SimRng) -> Vec<Micros> {
+    pub(crate) fn arrivals(
+        &mut self,
+        now: Micros,
+        (from, to): (usize, usize),
+        once: bool,
+        rng: &mut SimRng,
+    ) -> Vec<Micros> {
         let link = from * self.members + to;
         if self.cut[link] || rng.percent(self.loss_percent) {
             return Vec::new();
@@ -77,7 +83,7 @@ impl Network {
     }
 
     /// The time that a stalled connection adds to a message's delay; usually 0.
-    pub fn stall(&mut self, now: Micros, is_proposal: bool, rng: &mut SimRng) -> Micros {
+    pub(crate) fn stall(&mut self, now: Micros, is_proposal: bool, rng: &mut SimRng) -> Micros {
         let permille = self.long_delay_permille * if is_proposal { 10 } else { 1 };
         if permille == 0 || rng.below(1_000) >= permille {
             return 0;
@@ -88,30 +94,30 @@ impl Network {
     }
 
     /// Whether the link drops all messages, including those in flight.
-    pub fn is_cut(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut[from * self.members + to]
     }
 
-    pub fn cut(&mut self, from: usize, to: usize) {
+    pub(crate) fn cut(&mut self, from: usize, to: usize) {
         self.cut[from * self.members + to] = true;
     }
 
-    pub fn limit_size(&mut self, from: usize, to: usize, max_bytes: u64) {
+    pub(crate) fn limit_size(&mut self, from: usize, to: usize, max_bytes: u64) {
         self.max_bytes[from * self.members + to] = max_bytes;
     }
 
-    pub fn is_too_large(&self, from: usize, to: usize, bytes: u64) -> bool {
+    pub(crate) fn is_too_large(&self, from: usize, to: usize, bytes: u64) -> bool {
         bytes > self.max_bytes[from * self.members + to]
     }
 
     /// Restores all links that are cut or limited.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.max_bytes.fill(u64::MAX);
         self.cut.fill(false);
     }
 
     /// Restores all links, and stops dropping, duplicating and stalling new messages.
-    pub fn end_faults(&mut self) {
+    pub(crate) fn end_faults(&mut self) {
         self.heal();
         self.loss_percent = 0;
         self.duplicate_percent = 0;

@@ -1,6 +1,6 @@
 //! A run's parameters. Each is drawn from the seed, unless the caller sets it.
 
-use member::maintenance::corruption::Kind;
+use member::CheckKind;
 
 use super::gray::FitnessPolicy;
 use super::injected::InjectedBug;
@@ -261,7 +261,8 @@ impl Options {
         if self.is_sparse {
             (self.keys, self.lease_percent, self.user_percent, self.compact_percent) = (1, 0, 0, 20);
             self.think = (50_000, 400_000);
-            self.policies.corruption_check = Some(rng.pick(&[Kind::Full, Kind::Compaction { forced: false }]));
+            self.policies.corruption_check =
+                Some(rng.pick(&[CheckKind::Full, CheckKind::Compaction { forced: false }]));
         }
     }
 

@@ -2,10 +2,8 @@
 //! checks.
 
 use api::MemberId;
-use lifecycle::removal::{Probe, ProbeKind, ProbeResult, Reception, Step};
-use member::lease_call;
-use member::maintenance::corruption::{self, PeerHash};
-use member::replicate::Input;
+use lifecycle::{Probe, ProbeKind, ProbeResult, Reception, RemovalStep};
+use member::{Input, PeerHash};
 
 use super::Micros;
 use super::events::Event;
@@ -113,21 +111,23 @@ impl Cluster {
         }
         let (member, number, may_yield) = (incarnation.member, incarnation.number, incarnation.may_yield);
         match incarnation.detector.step(incarnation.now, &members, incarnation.leader().1 != 0) {
-            Step::Wait(_) => {}
-            Step::Probe(probe) => {
+            RemovalStep::Wait(_) => {}
+            RemovalStep::Probe(probe) => {
                 incarnation.is_probing = true;
                 let after = 2 * self.latency();
                 self.schedule(after, Event::Probe(host, number, probe));
             }
-            Step::Stop(_) if self.was_removed.contains(&member) => {
+            RemovalStep::Stop(_) if self.was_removed.contains(&member) => {
                 self.reach("a member learned of its removal from its peers");
                 self.schedule_decommission(host, number);
             }
-            Step::Stop(_) if may_yield => {
+            RemovalStep::Stop(_) if may_yield => {
                 self.reach("a member yielded to a forced cluster");
                 self.restart_cleanly(host);
             }
-            Step::Stop(by) => self.fail(format!("m{host} stops as removed, but is still a member: claimed by {by:?}")),
+            RemovalStep::Stop(by) => {
+                self.fail(format!("m{host} stops as removed, but is still a member: claimed by {by:?}"))
+            }
         }
     }
 
@@ -180,11 +180,14 @@ impl Cluster {
         self.reach("a lease request was forwarded");
         if !self.deliver(host, leader, None, Work::Forwarded(forward)) {
             let (incarnation, token) = forward.token;
-            self.schedule(1_000, Event::Work(host, incarnation, Work::Lease(token, lease_call::Event::Failed)));
+            self.schedule(
+                1_000,
+                Event::Work(host, incarnation, Work::Lease(token, member::LeaseEvent::Failed)),
+            );
         }
     }
 
-    pub(super) fn respond_to_forward(&mut self, host: usize, forward: Forward, event: lease_call::Event) {
+    pub(super) fn respond_to_forward(&mut self, host: usize, forward: Forward, event: member::LeaseEvent) {
         let (incarnation, token) = forward.token;
         self.deliver(host, forward.from, Some(incarnation), Work::Lease(token, event));
     }
@@ -217,7 +220,7 @@ impl Cluster {
             .into_iter()
             .filter(|member| member.id() != incarnation.member);
         let responses =
-            corruption::Event::Responses(others.map(|member| (member.id(), hash_of(member.id()))).collect());
+            member::CheckEvent::Responses(others.map(|member| (member.id(), hash_of(member.id()))).collect());
         let after = self.latency();
         self.schedule(after, Event::Work(host, number, Work::Check(round, responses)));
     }

@@ -3,12 +3,9 @@
 
 use std::time::Duration;
 
-use lifecycle::bootstrap::Config;
-use member::admission::gate::WriteGate;
-use member::cluster::guards::STABLE_AFTER;
+use lifecycle::Config;
 use member::limits::{MAX_UNAPPLIED, REQUEST_TIMEOUT};
-use member::maintenance::compaction::Mode;
-use member::maintenance::corruption::Kind;
+use member::{CheckKind, CompactionMode, STABLE_AFTER, WriteGate};
 
 use super::gray::FitnessPolicy;
 use super::rng::SimRng;
@@ -32,8 +29,8 @@ pub struct Policies {
     pub stable_after: Duration,
     /// At times, a copy of this host's member runs with `--force-new-cluster` at its address.
     pub impostor: Option<usize>,
-    pub compaction: Option<Mode>,
-    pub corruption_check: Option<Kind>,
+    pub compaction: Option<CompactionMode>,
+    pub corruption_check: Option<CheckKind>,
     pub auto_defrag: bool,
     pub fast_failover: FastFailover,
     /// The feature gate `EarlyCommit`, on the members that have `FastFailover`.
@@ -70,7 +67,7 @@ impl Policies {
 
     pub fn random(members: usize, rng: &mut SimRng) -> Policies {
         let second = Duration::from_secs(1);
-        let by_revision = Mode::Revision {
+        let by_revision = CompactionMode::Revision {
             keep: 40,
             interval: 2 * second,
         };
@@ -81,8 +78,20 @@ impl Policies {
             strict_reconfig: rng.one_in(2),
             stable_after: rng.pick(&[second / 2, second / 2, STABLE_AFTER]),
             impostor: rng.one_in(6).then(|| rng.below(members as u64) as usize),
-            compaction: rng.pick(&[None, None, None, None, Some(Mode::Periodic(3 * second)), Some(by_revision)]),
-            corruption_check: rng.pick(&[None, None, Some(Kind::Full), Some(Kind::Compaction { forced: false })]),
+            compaction: rng.pick(&[
+                None,
+                None,
+                None,
+                None,
+                Some(CompactionMode::Periodic(3 * second)),
+                Some(by_revision),
+            ]),
+            corruption_check: rng.pick(&[
+                None,
+                None,
+                Some(CheckKind::Full),
+                Some(CheckKind::Compaction { forced: false }),
+            ]),
             auto_defrag: rng.one_in(3),
             fast_failover: match rng.below(10) {
                 0 => FastFailover::None,

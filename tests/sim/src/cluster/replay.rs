@@ -5,8 +5,7 @@ use std::path::Path;
 use api::pb::raftpb::Entry;
 use prost::Message;
 use wal::{Records, WalError};
-use world::DynDisk;
-use world::recovery::uncounted;
+use world::{DynDisk, uncounted};
 
 use super::disks;
 use super::run::Cluster;

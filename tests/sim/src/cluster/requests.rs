@@ -6,9 +6,7 @@ use api::pb::etcdserverpb::request_op::Request as Op;
 use api::pb::etcdserverpb::response_op::Response as OpResponse;
 use api::pb::mvccpb;
 use bytes::Bytes;
-use member::apply::Response;
-use member::lease_call::Query;
-use member::propose::Body;
+use member::{Body, LeaseQuery, Response};
 use mvcc::{MvccError, Store};
 use prost::Message;
 
@@ -17,15 +15,15 @@ use crate::checkers::{Action, Expect, Key, KeyResponse, Revision, Seen, Value};
 
 /// A request as it arrives at a member.
 #[derive(Clone, Debug)]
-pub enum Request {
+pub(crate) enum Request {
     Propose { body: Body, raw: Vec<u8> },
     Read { op: Op, linearizable: bool },
-    Lease(i64, Query),
+    Lease(i64, LeaseQuery),
 }
 
 impl Request {
     /// The trace line for sending this request.
-    pub fn trace_template(&self) -> &'static str {
+    pub(crate) fn trace_template(&self) -> &'static str {
         match self {
             Request::Propose { body: Body::Put, .. } => "is sent a Put: call {} of client {}",
             Request::Propose {
@@ -45,7 +43,7 @@ impl Request {
 
 /// A member's reply to a [`Request`].
 #[derive(Clone, Debug)]
-pub enum Reply {
+pub(crate) enum Reply {
     Applied(Result<Response, Status>),
     /// A read's response, and the number of the incarnation that served it.
     Read(OpResponse, u64),
@@ -59,7 +57,7 @@ pub enum Reply {
     NotDone,
 }
 
-pub fn key_bytes(key: Key) -> Bytes {
+pub(crate) fn key_bytes(key: Key) -> Bytes {
     Bytes::from(format!("k{}", key.0))
 }
 
@@ -72,7 +70,7 @@ fn key_of(bytes: &[u8]) -> Option<Key> {
     text.parse().ok().map(Key)
 }
 
-pub fn seen(pair: &mvccpb::KeyValue) -> Option<Seen> {
+pub(crate) fn seen(pair: &mvccpb::KeyValue) -> Option<Seen> {
     let value = std::str::from_utf8(&pair.value).ok()?.parse().ok()?;
     Some(Seen {
         value: Value(value),
@@ -100,7 +98,7 @@ fn range(key: Key) -> pb::RangeRequest {
 }
 
 /// The KV request for an action.
-pub fn action_op(key: Key, action: Action) -> Op {
+pub(crate) fn action_op(key: Key, action: Action) -> Op {
     match action {
         Action::Get => Op::RequestRange(range(key)),
         Action::Put(value) => Op::RequestPut(put(key, value)),
@@ -114,7 +112,7 @@ pub fn action_op(key: Key, action: Action) -> Op {
 }
 
 /// Routes an operation as the server does: writes are proposed, and read-only operations bypass the Raft log.
-pub fn from_op(op: &Op, linearizable: bool) -> Request {
+pub(crate) fn from_op(op: &Op, linearizable: bool) -> Request {
     let propose = |body, raw| Request::Propose { body, raw };
     match op {
         Op::RequestPut(put) => propose(Body::Put, put.encode_to_vec()),
@@ -129,7 +127,7 @@ pub fn from_op(op: &Op, linearizable: bool) -> Request {
     }
 }
 
-pub fn request_op(request: Op) -> pb::RequestOp {
+pub(crate) fn request_op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
@@ -152,14 +150,14 @@ fn swap(key: Key, expect: Expect, value: Value) -> pb::TxnRequest {
     }
 }
 
-pub fn grant(id: i64, ttl: i64) -> Request {
+pub(crate) fn grant(id: i64, ttl: i64) -> Request {
     Request::Propose {
         body: Body::LeaseGrant,
         raw: pb::LeaseGrantRequest { id, ttl }.encode_to_vec(),
     }
 }
 
-pub fn revoke(id: i64) -> Request {
+pub(crate) fn revoke(id: i64) -> Request {
     Request::Propose {
         body: Body::LeaseRevoke,
         raw: pb::LeaseRevokeRequest { id }.encode_to_vec(),
@@ -167,7 +165,7 @@ pub fn revoke(id: i64) -> Request {
 }
 
 /// A compaction to `revision`. With `physical`, the client asks to wait until the old revisions are deleted.
-pub fn compact(revision: Revision, physical: bool) -> Request {
+pub(crate) fn compact(revision: Revision, physical: bool) -> Request {
     Request::Propose {
         body: Body::Compaction,
         raw: pb::CompactionRequest { revision, physical }.encode_to_vec(),
@@ -175,7 +173,7 @@ pub fn compact(revision: Revision, physical: bool) -> Request {
 }
 
 /// Serves a read from the store. The reply is tagged with `incarnation`.
-pub fn read(store: &Store, request: &Request, incarnation: u64) -> Result<Reply, MvccError> {
+pub(crate) fn read(store: &Store, request: &Request, incarnation: u64) -> Result<Reply, MvccError> {
     let Request::Read { op, .. } = request else {
         return Ok(Reply::NotDone);
     };
@@ -198,13 +196,13 @@ pub fn read(store: &Store, request: &Request, incarnation: u64) -> Result<Reply,
 
 /// Whether a failed write may have taken effect. A write that exceeds the database quota is applied, yet returns an
 /// error.
-pub fn may_have_applied(reply: &Reply) -> bool {
+pub(crate) fn may_have_applied(reply: &Reply) -> bool {
     matches!(reply, Reply::Unknown)
         || matches!(reply, Reply::Applied(Err(status)) if *status == Status::from(api::Error::NoSpace))
 }
 
 /// The lease's TTL in seconds, if the reply has one.
-pub fn ttl_of(reply: &Reply) -> Option<i64> {
+pub(crate) fn ttl_of(reply: &Reply) -> Option<i64> {
     match reply {
         Reply::Renewed(seconds) => Some(*seconds),
         Reply::Applied(Ok(Response::LeaseGrant(grant))) => Some(grant.ttl),
@@ -213,7 +211,7 @@ pub fn ttl_of(reply: &Reply) -> Option<i64> {
 }
 
 /// The KV response in a reply, or `None` for an error or another kind of reply.
-pub fn response(reply: &Reply) -> Option<OpResponse> {
+pub(crate) fn response(reply: &Reply) -> Option<OpResponse> {
     Some(match reply {
         Reply::Read(response, _) => response.clone(),
         Reply::Applied(Ok(Response::Put(put))) => OpResponse::ResponsePut(put.clone()),
@@ -224,7 +222,7 @@ pub fn response(reply: &Reply) -> Option<OpResponse> {
 }
 
 /// Converts a response for the register checkers. Returns `None` for a failed transaction without a range response.
-pub fn key_response(response: &OpResponse) -> Option<KeyResponse> {
+pub(crate) fn key_response(response: &OpResponse) -> Option<KeyResponse> {
     let revision = crate::checkers::responses::revision(response);
     Some(match response {
         OpResponse::ResponseRange(range) => KeyResponse::Got {
@@ -252,7 +250,7 @@ pub fn key_response(response: &OpResponse) -> Option<KeyResponse> {
 }
 
 /// Converts an event for the register checkers. Returns `None` unless it is for a register key.
-pub fn event(event: &mvccpb::Event) -> Option<Event> {
+pub(crate) fn event(event: &mvccpb::Event) -> Option<Event> {
     let pair = event.kv.as_ref()?;
     let is_put = event.r#type == mvccpb::event::EventType::Put as i32;
     Some(Event {

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use etcdutl::restore::{Restore, Until, restore};
+use etcdutl::{Restore, Until, restore};
 use world::sim::SimDisk;
 
 use super::SECOND;
@@ -83,7 +83,7 @@ impl Cluster {
                 bump_revision: BUMP,
                 mark_compacted: true,
             };
-            let ready = restore(&disk.dyn_disk(), &request, etcdutl::log::nowhere);
+            let ready = restore(&disk.dyn_disk(), &request, etcdutl::log_nowhere);
             let ready = ready.map_err(|failure| format!("a restore failed: {failure:?}"))?;
             bumped = ready.revision;
             self.hosts[number].power_cut(&mut self.rng);

@@ -1,7 +1,6 @@
 //! The simulator's seeded random number generator.
 
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 /// The source of all randomness in a run. The same seed and the same sequence of calls yield the same values.
 #[derive(Clone, Debug)]

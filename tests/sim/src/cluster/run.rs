@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use api::MemberId;
-use member::replicate::Input;
+use member::Input;
 
 use super::clients::Clients;
 use super::events::{Event, EventQueue};
@@ -81,7 +81,7 @@ pub(super) struct Cluster {
 /// Runs the simulation to its end. A panic is reported like any other failure.
 pub(super) fn run(options: Options) -> Result<Report, Box<Failure>> {
     // Discard the counts of earlier runs on this thread.
-    let _ = world::recovery::take_counts();
+    let _ = world::take_recovery_counts();
     let mut cluster = Cluster::new(options);
     let result = catch_unwind(AssertUnwindSafe(|| {
         cluster.simulate()?;
@@ -177,7 +177,7 @@ impl Cluster {
         self.schedule(self.options.busy, Event::EndFaults);
     }
 
-    pub fn schedule(&mut self, after: Micros, event: Event) {
+    pub(crate) fn schedule(&mut self, after: Micros, event: Event) {
         self.queue.push(self.now + after, event);
     }
 
@@ -223,7 +223,7 @@ impl Cluster {
         false
     }
 
-    pub fn fail(&mut self, reason: String) {
+    pub(crate) fn fail(&mut self, reason: String) {
         self.failure.get_or_insert(reason);
     }
 
@@ -311,7 +311,7 @@ impl Cluster {
         }
     }
 
-    pub fn start_member(&mut self, host: usize) {
+    pub(crate) fn start_member(&mut self, host: usize) {
         let started = self.hosts[host].start(self.now, &self.options, &mut self.rng);
         let (incarnation, member) = self.hosts[host]
             .incarnation
@@ -357,7 +357,7 @@ impl Cluster {
 
     /// Runs `action` on the host's member, then checks and dispatches its output. Does nothing if the member is down or
     /// paused, or if `number` names another incarnation.
-    pub fn with_member(
+    pub(crate) fn with_member(
         &mut self,
         host: usize,
         number: Option<u64>,
@@ -400,7 +400,7 @@ impl Cluster {
     }
 
     /// Counts a rare code path for the report.
-    pub fn reach(&mut self, path: &'static str) {
+    pub(crate) fn reach(&mut self, path: &'static str) {
         *self.reached.entry(path).or_default() += 1;
     }
 

@@ -8,14 +8,14 @@ use api::pb::raftpb::MessageType;
 use super::Micros;
 
 /// The host index of a line that concerns the whole cluster or a client.
-pub const NO_HOST: usize = usize::MAX;
+pub(crate) const NO_HOST: usize = usize::MAX;
 
 /// The capacity of each list of lines that a failure prints.
 const MAX_LINES: usize = 400;
 
 /// One event. It holds only numbers and a static template, and is formatted only if the run fails.
 #[derive(Clone, Copy, Debug)]
-pub struct Line {
+pub(crate) struct Line {
     pub at: Micros,
     pub host: usize,
     /// The event's name, optionally followed by a colon and details with placeholders for `numbers`.
@@ -24,7 +24,7 @@ pub struct Line {
 }
 
 #[derive(Debug, Default)]
-pub struct Trace {
+pub(crate) struct Trace {
     hash: u64,
     count: u64,
     last: VecDeque<Line>,
@@ -36,7 +36,7 @@ pub struct Trace {
 
 impl Trace {
     /// Adds a line. The log hash covers the order and content of all lines.
-    pub fn line(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+    pub(crate) fn line(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
         self.hash_only(at, host, template, numbers);
         push_bounded(
             &mut self.last,
@@ -50,7 +50,7 @@ impl Trace {
     }
 
     /// Adds a frequent event, such as a heartbeat, to the hash without keeping its line.
-    pub fn hash_only(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+    pub(crate) fn hash_only(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
         self.mix(at);
         self.mix(host as u64);
         for byte in template.bytes() {
@@ -63,7 +63,7 @@ impl Trace {
     }
 
     /// Adds a line for a rare and significant event, and also keeps it among the marked ones.
-    pub fn mark(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+    pub(crate) fn mark(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
         self.line(at, host, template, numbers);
         push_bounded(
             &mut self.marked,
@@ -84,12 +84,12 @@ impl Trace {
     }
 
     /// The log hash: equal for two runs of one seed.
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
     /// The number of events so far.
-    pub fn lines(&self) -> u64 {
+    pub(crate) fn lines(&self) -> u64 {
         self.count
     }
 }

@@ -2,7 +2,7 @@
 
 use api::MemberId;
 use api::pb::raftpb;
-use member::replicate::Input;
+use member::Input;
 
 use super::SECOND;
 use super::events::Event;

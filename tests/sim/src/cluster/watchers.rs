@@ -9,7 +9,7 @@ use api::pb::etcdserverpb::{
     RangeRequest, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use bytes::{Bytes, BytesMut};
-use mvcc::watch::{Polled, WatchStream};
+use mvcc::{Polled, WatchStream};
 use prost::Message;
 
 use super::generator;
@@ -19,7 +19,7 @@ use crate::checkers::Revision;
 use crate::checkers::timeline::{Timeline, is_in_range};
 use crate::checkers::watch_stream::WatchChecker;
 
-pub struct Watcher {
+pub(crate) struct Watcher {
     /// The host and incarnation that serve the stream.
     attached_to: Option<(usize, u64)>,
     stream: Option<WatchStream>,
@@ -45,7 +45,7 @@ pub(super) fn drain_responses(stream: &WatchStream, store: &mvcc::Store) -> Resu
 
 impl Watcher {
     /// Creates a random watcher. Watcher 0 always watches all keys from revision 1.
-    pub fn new(number: usize, rng: &mut SimRng) -> Watcher {
+    pub(crate) fn new(number: usize, rng: &mut SimRng) -> Watcher {
         let all: (&[u8], &[u8]) = (&[0], &[0]);
         let (key, range_end) = if number == 0 {
             all
@@ -79,11 +79,11 @@ impl Watcher {
         }
     }
 
-    pub fn is_attached_to(&self, host: usize, incarnation: u64) -> bool {
+    pub(crate) fn is_attached_to(&self, host: usize, incarnation: u64) -> bool {
         self.attached_to == Some((host, incarnation))
     }
 
-    pub fn host(&self) -> Option<usize> {
+    pub(crate) fn host(&self) -> Option<usize> {
         self.attached_to.map(|(host, _)| host)
     }
 
@@ -91,7 +91,7 @@ impl Watcher {
     ///
     /// # Errors
     /// If the list differs from the timeline.
-    pub fn attach(&mut self, host: usize, incarnation: &Incarnation, timeline: &Timeline) -> Result<(), String> {
+    pub(crate) fn attach(&mut self, host: usize, incarnation: &Incarnation, timeline: &Timeline) -> Result<(), String> {
         if self.has_to_list && !self.list(incarnation, timeline)? {
             return Ok(());
         }
@@ -147,13 +147,13 @@ impl Watcher {
     }
 
     /// Drops the stream, as a lost connection does.
-    pub fn detach(&mut self) {
+    pub(crate) fn detach(&mut self) {
         self.stream = None;
         self.attached_to = None;
     }
 
     /// Sends a progress request, or triggers a periodic progress notification.
-    pub fn trigger_progress(&self, rng: &mut SimRng) {
+    pub(crate) fn trigger_progress(&self, rng: &mut SimRng) {
         let Some(stream) = &self.stream else { return };
         match rng.below(3) {
             0 => stream.handle(WatchRequest {
@@ -167,7 +167,7 @@ impl Watcher {
     ///
     /// # Errors
     /// If a response violates etcd's watch guarantees.
-    pub fn poll(&mut self, incarnation: &Incarnation, timeline: &Timeline) -> Result<(), String> {
+    pub(crate) fn poll(&mut self, incarnation: &Incarnation, timeline: &Timeline) -> Result<(), String> {
         let Some(stream) = &self.stream else { return Ok(()) };
         for response in drain_responses(stream, &incarnation.parts.store)? {
             self.checker.observe(timeline, &response).map_err(|fault| fault.to_string())?;
@@ -187,7 +187,7 @@ impl Watcher {
     ///
     /// # Errors
     /// As for [`Watcher::poll`], or if an event is missing.
-    pub fn finish(
+    pub(crate) fn finish(
         &mut self,
         host: usize,
         incarnation: &Incarnation,

@@ -8,11 +8,11 @@ use backend::{Backend, BackendError, Batch, Bucket, Checksums, Committer, Option
 use world::Disk;
 use world::sim::{Change, EIO, Fate, Fault, SimDisk};
 
-pub const DB: &str = "/db";
-pub const SUMS: &str = "/checksums";
+pub(crate) const DB: &str = "/db";
+pub(crate) const SUMS: &str = "/checksums";
 const REVISIONS: i64 = 40;
 
-pub fn checksums() -> Checksums {
+pub(crate) fn checksums() -> Checksums {
     Checksums {
         path: SUMS.into(),
         header: |value| value.first().copied().map_or(0, u32::from),
@@ -23,7 +23,7 @@ pub fn checksums() -> Checksums {
     }
 }
 
-pub fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer), BackendError> {
+pub(crate) fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer), BackendError> {
     let options = Options {
         initial_map: 1 << 20,
         page_size: Some(1024),
@@ -35,16 +35,16 @@ pub fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Commit
     Ok((backend, committer))
 }
 
-pub fn open(disk: &SimDisk) -> (Backend, Committer) {
+pub(crate) fn open(disk: &SimDisk) -> (Backend, Committer) {
     open_with(disk, true).expect("opens")
 }
 
-pub fn at(revision: i64) -> RevisionKey {
+pub(crate) fn at(revision: i64) -> RevisionKey {
     RevisionKey::put(Revision::new(revision, 0))
 }
 
 /// Writes one revision and one lease, and compacts every third revision.
-pub fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> Result<(), BackendError> {
+pub(crate) fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> Result<(), BackendError> {
     let mut batch = Batch::new();
     batch.put_revision(at(revision), format!("value {revision:050}").into());
     batch.delete_revisions([at(revision - 2)].into_iter().filter(|_| revision % 3 == 0).collect());
@@ -54,14 +54,14 @@ pub fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> 
     committer.commit().map(drop)
 }
 
-pub fn filled() -> SimDisk {
+pub(crate) fn filled() -> SimDisk {
     let disk = SimDisk::new();
     let mut opened = open(&disk);
     (1..=REVISIONS).for_each(|revision| write(&mut opened, revision).unwrap());
     copy(&disk)
 }
 
-pub fn copy(disk: &SimDisk) -> SimDisk {
+pub(crate) fn copy(disk: &SimDisk) -> SimDisk {
     disk.crash_with(&mut |_| Fate::Kept)
 }
 
@@ -229,7 +229,7 @@ fn an_abandoned_frame_does_not_return_after_a_kill_during_startup() {
 #[test]
 fn a_newer_database_with_the_same_fingerprint_makes_the_file_stale() {
     let dir = tempfile::tempdir().unwrap();
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::without_sync());
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::without_sync());
     let [database, other, sums] = ["db", "other", "checksums"].map(|name| dir.path().join(name));
     let open = |path: &Path, has_checksums: bool| {
         let checksums = has_checksums.then(|| Checksums {

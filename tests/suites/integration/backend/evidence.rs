@@ -3,8 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use backend::checksums::{DiskCheck, Record};
-use backend::{Backend, BackendError, Batch, Options, Unusable};
+use backend::{Backend, BackendError, Batch, DiskCheck, Options, Record, Unusable};
 use world::Disk;
 use world::sim::{Fault, SimDisk};
 

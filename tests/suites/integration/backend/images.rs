@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use api::{RaftIndex, Term};
-use backend::checksums::VerifiedImage;
-use backend::{Backend, BackendError, Batch, Bucket, Digest, RevisionKey};
+use backend::{Backend, BackendError, Batch, Bucket, Digest, RevisionKey, VerifiedImage};
 use world::sim::SimDisk;
 
 use super::checksums::{DB, at, copy, filled, open, open_with};

@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use api::{RaftIndex, Term};
-use backend::checksums::RewritePolicy;
-use backend::{Backend, BackendError, Batch, Checksums, Committer, Options, RevisionKey};
+use backend::{Backend, BackendError, Batch, Checksums, Committer, Options, RevisionKey, RewritePolicy};
 use prost::Message;
 use world::sim::{EIO, Fault, SimDisk};
 use world::{Disk, OpenMode};

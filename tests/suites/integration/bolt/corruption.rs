@@ -8,9 +8,8 @@ use std::path::Path;
 use bolt::{Bucket, Db, Options, PageError, Verify};
 use common::PATH;
 use flate2::read::GzDecoder;
-use world::Rng;
-use world::os::SplitMix;
 use world::sim::SimDisk;
+use world::{Rng, SplitMix};
 
 fn fixture(name: &str) -> Vec<u8> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))

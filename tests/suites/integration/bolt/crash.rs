@@ -6,9 +6,8 @@ use std::path::Path;
 
 use bolt::{CommitError, Db, OpenError, Options};
 use common::{Model, Op, PATH, apply, read_all};
-use world::os::SplitMix;
 use world::sim::{EIO, ENOSPC, Fault, SimDisk};
-use world::{Disk, Rng};
+use world::{Disk, Rng, SplitMix};
 
 /// A sequence of transactions and reclaim steps, determined by a seed.
 struct Script {

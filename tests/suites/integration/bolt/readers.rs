@@ -8,9 +8,8 @@ use std::sync::mpsc;
 
 use bolt::{Db, Options, ReadTx};
 use common::{Entry, Model, Op, PATH, append_key, apply, open, read_all, reclaim_all};
-use world::Rng;
-use world::os::SplitMix;
 use world::sim::SimDisk;
+use world::{Rng, SplitMix};
 
 struct PinnedReader {
     tx: ReadTx,

@@ -12,11 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::peer::*;
 use common::{PREFACE, TestService, frame, framed, serve};
-use http2::client::{Client, Options, connect};
-use http2::{Config, Encoded, Metadata};
+use http2::{Client, ClientOptions, Config, Encoded, Metadata, connect};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
-fn pair(config: Config, options: Options) -> (Client, Arc<TestService>) {
+fn pair(config: Config, options: ClientOptions) -> (Client, Arc<TestService>) {
     let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
     serve(ours, config, &service);
@@ -31,7 +30,7 @@ fn no_metadata() -> Metadata {
 
 #[tokio::test]
 async fn unary_calls_and_their_statuses() {
-    let (client, service) = pair(Config::default(), Options::default());
+    let (client, service) = pair(Config::default(), ClientOptions::default());
     for len in [0usize, 1, 62, 63, 5000, 100_000, 1_500_000] {
         let message = vec![3; len];
         let response = client
@@ -81,7 +80,7 @@ async fn unary_calls_and_their_statuses() {
 
 #[tokio::test]
 async fn streaming_calls() {
-    let (client, _service) = pair(Config::default(), Options::default());
+    let (client, _service) = pair(Config::default(), ClientOptions::default());
     let (send, mut receive) = client.stream("/test.Toy/Bidi", &no_metadata(), None).unwrap();
     for round in 0..100u8 {
         send.send(Encoded::copy_from(&[round; 100])).await.unwrap();
@@ -111,9 +110,9 @@ async fn slow_reader_stalls_only_its_own_stream() {
     };
     let (client, service) = pair(
         config,
-        Options {
+        ClientOptions {
             initial_stream_window: 65_535,
-            ..Options::default()
+            ..ClientOptions::default()
         },
     );
     let (send, mut receive) = client.stream("/test.Toy/Many", &no_metadata(), None).unwrap();
@@ -143,9 +142,9 @@ async fn a_slow_handler_stalls_its_client() {
     };
     let (client, service) = pair(
         config,
-        Options {
+        ClientOptions {
             stream_queue_bytes: 10_000,
-            ..Options::default()
+            ..ClientOptions::default()
         },
     );
     let (send, mut receive) = client.stream("/test.Toy/Stuck", &no_metadata(), None).unwrap();
@@ -170,7 +169,7 @@ async fn a_slow_handler_stalls_its_client() {
 
 #[tokio::test]
 async fn dropped_calls_are_cancelled() {
-    let (client, service) = pair(Config::default(), Options::default());
+    let (client, service) = pair(Config::default(), ClientOptions::default());
     let hanging = |expected: i64| {
         let service = service.clone();
         async move {
@@ -198,7 +197,7 @@ async fn a_lost_connection_fails_all_calls() {
     let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
     let served = serve(ours, Config::default(), &service);
-    let (client, connection) = connect(theirs, Options::default());
+    let (client, connection) = connect(theirs, ClientOptions::default());
     tokio::spawn(connection);
     let (_send, mut receive) = client.stream("/test.Toy/Stuck", &no_metadata(), None).unwrap();
     let call = tokio::spawn({
@@ -233,7 +232,7 @@ async fn a_truncated_tls_stream_is_an_ordinary_close() {
             Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "no close_notify")))
         }
     }
-    let (client, connection) = connect(tokio::io::join(Truncated, tokio::io::sink()), Options::default());
+    let (client, connection) = connect(tokio::io::join(Truncated, tokio::io::sink()), ClientOptions::default());
     tokio::spawn(connection);
     let failed = client
         .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty())
@@ -248,7 +247,7 @@ async fn calls_queue_at_max_concurrent_streams() {
         max_concurrent_streams: 2,
         ..Config::default()
     };
-    let (client, _service) = pair(config, Options::default());
+    let (client, _service) = pair(config, ClientOptions::default());
     client
         .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty())
         .await
@@ -272,7 +271,7 @@ async fn dropping_the_last_handle_closes_the_connection() {
     let service = Arc::new(TestService::default());
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
     let served = serve(ours, Config::default(), &service);
-    let (client, connection) = connect(theirs, Options::default());
+    let (client, connection) = connect(theirs, ClientOptions::default());
     let connection = tokio::spawn(connection);
     client
         .clone()
@@ -321,7 +320,7 @@ async fn calls_an_h2_server() {
     for window in [1000, 65_535, 1 << 20] {
         let (ours, theirs) = tokio::io::duplex(16 * 1024);
         tokio::spawn(h2_echo(ours, window));
-        let (client, connection) = connect(theirs, Options::default());
+        let (client, connection) = connect(theirs, ClientOptions::default());
         tokio::spawn(connection);
         let mut calls = tokio::task::JoinSet::new();
         for len in [0usize, 10, 20_000, 700_000] {
@@ -365,7 +364,7 @@ async fn non_grpc_response_maps_to_a_status() {
                 .unwrap();
         }
     });
-    let (client, connection) = connect(theirs, Options::default());
+    let (client, connection) = connect(theirs, ClientOptions::default());
     tokio::spawn(connection);
     let failed = client.unary("/any/Echo", &no_metadata(), None, Encoded::empty()).await.unwrap_err();
     assert_eq!(failed.status.code.0, 14);
@@ -379,7 +378,7 @@ async fn goaway_fails_new_calls_as_unprocessed() {
     let served = common::serve_until(ours, Config::default(), &service, async {
         let _ = stopped.await;
     });
-    let (client, connection) = connect(theirs, Options::default());
+    let (client, connection) = connect(theirs, ClientOptions::default());
     let connection = tokio::spawn(connection);
     let (send, mut receive) = client.stream("/test.Toy/Bidi", &no_metadata(), None).unwrap();
     send.send(Encoded::copy_from(b"one")).await.unwrap();
@@ -413,7 +412,7 @@ async fn errors_after_the_deadline_become_deadline_exceeded() {
     for end in [frame(HEADERS, 5, 1, &timed_out), frame(RST_STREAM, 0, 1, &[0, 0, 0, 8])] {
         for late in [true, false] {
             let (ours, theirs) = tokio::io::duplex(64 * 1024);
-            let (client, connection) = connect(theirs, Options::default());
+            let (client, connection) = connect(theirs, ClientOptions::default());
             tokio::spawn(connection);
             let second = Some(Duration::from_secs(1));
             let call =

@@ -5,8 +5,7 @@ use super::common;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http2::client::{Options, connect};
-use http2::{Config, Metadata};
+use http2::{ClientOptions, Config, Metadata, connect};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::time::{Instant, sleep_until};
 
@@ -45,9 +44,9 @@ async fn large_messages_take_few_round_trips_in_both_directions() {
     );
     let (client, connection) = connect(
         client,
-        Options {
+        ClientOptions {
             max_send_message_bytes: LEN,
-            ..Options::default()
+            ..ClientOptions::default()
         },
     );
     tokio::spawn(connection);
@@ -68,7 +67,7 @@ async fn only_a_call_before_the_first_settings_counts_as_a_skipped_handshake() {
         delay(near.0, far.1);
         let service = Arc::default();
         common::serve(server, Config::default(), &service);
-        let (client, connection) = connect(client, Options::default());
+        let (client, connection) = connect(client, ClientOptions::default());
         tokio::spawn(connection);
         if waits_for_handshake {
             tokio::time::sleep(2 * ROUND_TRIP).await;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use backend::{Backend, Batch, Bucket, Options, schema};
-use lifecycle::bootstrap::assessment::{Assessment, Plan, Source, rollback_warning};
-use lifecycle::bootstrap::offline::OfflineApplier;
-use lifecycle::bootstrap::{Config, Note};
-use lifecycle::machine::{Entry, Event, Storage, Task, corruption_to_salvage};
-use member::propose::Body;
+use lifecycle::{
+    Assessment, Config, Entry, Event, Note, OfflineApplier, Plan, Source, Storage, Task, corruption_to_salvage,
+    rollback_warning,
+};
+use member::Body;
 use world::Disk;
 use world::sim::{Fault, SimDisk};
 
@@ -374,7 +374,7 @@ fn with_corrupt_value(number: usize) -> SimDisk {
 }
 
 fn corruption(disk: &SimDisk, entry: &Entry) -> Option<String> {
-    let opened = lifecycle::bootstrap::open(&disk.dyn_disk(), &config(), Duration::ZERO, 2 << 20).unwrap();
+    let opened = lifecycle::open(&disk.dyn_disk(), &config(), Duration::ZERO, 2 << 20).unwrap();
     corruption_to_salvage(entry, &opened, &config().repair_files(&disk.dyn_disk()))
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use api::Error;
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
-use lifecycle::bootstrap::Config;
-use member::propose::Body;
+use lifecycle::Config;
+use member::Body;
 use world::sim::SimDisk;
 
 use super::node::Node;

@@ -11,12 +11,11 @@ use api::pb::authpb::Permission;
 use api::pb::etcdserverpb as pb;
 use backend::schema::StoredAuth;
 use bytes::Bytes;
-use lifecycle::bootstrap::Config;
-use member::propose::Body;
+use lifecycle::Config;
+use member::Body;
 use prost::Message;
-use world::Rng;
-use world::os::SplitMix;
 use world::sim::{Fault, SimDisk};
+use world::{Rng, SplitMix};
 
 use super::node::{Node, Stopped};
 
@@ -31,7 +30,7 @@ fn config() -> Config {
 }
 
 /// A random request, which has the same result on both members.
-pub fn random_request(rng: &mut SplitMix, revision: i64) -> (Body, Vec<u8>) {
+pub(crate) fn random_request(rng: &mut SplitMix, revision: i64) -> (Body, Vec<u8>) {
     let mut below = |n: u64| rng.next_u64() % n;
     let key = Bytes::from(format!("key{:02}", below(30)));
     let lease = [0, 0, 1, 2, 3][below(5) as usize];
@@ -139,7 +138,7 @@ fn random_auth_request(below: &mut impl FnMut(u64) -> u64) -> (Body, Vec<u8>) {
 
 /// All the state that requests can change.
 #[derive(Debug, PartialEq)]
-pub struct MemberState {
+pub(crate) struct MemberState {
     revision: i64,
     hash: u32,
     compact_revision: i64,
@@ -149,7 +148,7 @@ pub struct MemberState {
     auth: (StoredAuth, u64),
 }
 
-pub fn member_state(node: &mut Node) -> MemberState {
+pub(crate) fn member_state(node: &mut Node) -> MemberState {
     node.finish_compactions();
     let mut leases: Vec<LeaseId> = node.parts.lessor.leases();
     leases.sort_unstable();

@@ -10,14 +10,11 @@ use std::sync::Arc;
 
 use api::LeaseId;
 use api::pb::etcdserverpb as pb;
-use lifecycle::bootstrap::Config;
-use member::apply::Response;
-use member::auth::AuthResponse;
-use member::propose::Body;
+use lifecycle::Config;
+use member::{AuthResponse, Body, Response};
 use prost::Message;
 use serde_json::{Value, json};
-use world::DynDisk;
-use world::os::OsDisk;
+use world::{DynDisk, OsDisk};
 
 use super::json::{data, value};
 use super::node::Node;
@@ -41,7 +38,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("wal-zero-tail", "acknowledged entries are lost"),
 ];
 
-pub fn disk() -> DynDisk {
+pub(crate) fn disk() -> DynDisk {
     Arc::new(OsDisk::without_sync())
 }
 
@@ -60,12 +57,12 @@ fn fixture(name: &str, kind: &str) -> PathBuf {
     }
 }
 
-pub fn is_available(name: &str) -> bool {
+pub(crate) fn is_available(name: &str) -> bool {
     fixture(name, "tar.gz").exists()
 }
 
 /// Unpacks a fixture. Zero blocks, such as the preallocated end of a WAL segment, become holes.
-pub fn unpack(name: &str, to: &Path) -> PathBuf {
+pub(crate) fn unpack(name: &str, to: &Path) -> PathBuf {
     let packed = File::open(fixture(name, "tar.gz")).expect("a fixture");
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(packed));
     for entry in archive.entries().expect("a tar") {
@@ -95,7 +92,7 @@ pub fn unpack(name: &str, to: &Path) -> PathBuf {
     to.join(name)
 }
 
-pub fn expectation(name: &str) -> Value {
+pub(crate) fn expectation(name: &str) -> Value {
     let text = fs::read(fixture(name, "expect.json")).expect("an expectation");
     serde_json::from_slice(&text).expect("JSON")
 }

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use api::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
 use bytes::Bytes;
-use lifecycle::bootstrap::Config;
-use member::apply::Response;
-use member::propose::Body;
+use lifecycle::Config;
+use member::{Body, Response};
 use prost::Message;
 use world::sim::SimDisk;
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use api::pb::{raftpb, walpb};
 use api::{ClusterId, MemberId};
-use lifecycle::bootstrap::{self, Config, ExistingCluster, Note, OpenError, Opened};
-use lifecycle::repair::{Evidence, Quarantine};
-use member::cluster::{Member, MemberChange};
+use lifecycle::{Config, Evidence, ExistingCluster, Note, OpenError, Opened, Quarantine};
+use member::{Member, MemberChange};
 use world::sim::{Fault, SimDisk};
 
 use super::data_dirs::{self, unpack};
@@ -48,7 +47,7 @@ fn joiner() -> (Config, ExistingCluster) {
 }
 
 fn open(disk: &SimDisk, config: &Config) -> Result<Opened, OpenError> {
-    bootstrap::open(&disk.dyn_disk(), config, Duration::ZERO, 1)
+    lifecycle::open(&disk.dyn_disk(), config, Duration::ZERO, 1)
 }
 
 fn refusal(config: &Config) -> String {
@@ -151,7 +150,7 @@ fn force_with_own_removal(commit: u64) -> (Result<Opened, OpenError>, [raftpb::E
         r#type: Some(i32::from(change.is_some())),
         term: Some(2),
         index: Some(index),
-        data: change.map(|change| change.to_entry(7)),
+        data: change.map(|change| change.to_entry(7, None)),
     };
     let removal = MemberChange::Remove(bootstrapped.member_id.0);
     let entries = [entry(4, None), entry(5, None), entry(6, Some(removal)), entry(7, None)];
@@ -306,9 +305,9 @@ fn an_initial_member_joins_only_if_it_cannot_have_run() {
 fn has_log_is_true_after_the_first_startup() {
     let disk = SimDisk::new();
     let config = config("m1");
-    assert!(!bootstrap::has_log(&disk.dyn_disk(), &config).expect("checks"));
+    assert!(!lifecycle::has_log(&disk.dyn_disk(), &config).expect("checks"));
     drop(open(&disk, &config).expect("bootstraps"));
-    assert!(bootstrap::has_log(&disk.dyn_disk(), &config).expect("checks"));
+    assert!(lifecycle::has_log(&disk.dyn_disk(), &config).expect("checks"));
     assert!(disk.dyn_disk().exists(Path::new("/data/member/snap/db")).expect("checks"));
 }
 
@@ -320,7 +319,7 @@ fn a_first_start_that_ends_before_the_wal_leaves_the_member_empty() {
     assert!(open(&disk, &config).is_err());
     assert!(!disk.dyn_disk().exists(&config.db_path()).unwrap(), "a refusal creates no file");
     backend::Backend::open(&disk.dyn_disk(), &config.db_path(), backend::Options::default()).unwrap();
-    assert!(bootstrap::is_empty(&disk.dyn_disk(), &config).unwrap());
+    assert!(lifecycle::is_empty(&disk.dyn_disk(), &config).unwrap());
 }
 
 #[test]
@@ -332,5 +331,5 @@ fn a_new_member_does_not_inherit_the_quarantine_of_deleted_files() {
         .record(&Quarantine::new(Evidence::Hash, "it differs"), Duration::ZERO)
         .unwrap();
     let opened = open(&disk, &config).unwrap();
-    assert_eq!(bootstrap::repair::quarantine_of(&opened, &files).unwrap(), None);
+    assert_eq!(lifecycle::quarantine_of(&opened, &files).unwrap(), None);
 }

@@ -5,14 +5,13 @@ use std::path::PathBuf;
 
 use api::pb::etcdserverpb as pb;
 use api::{Error, LeaseId, Status};
-use lifecycle::bootstrap::Config;
-use member::apply::Response;
-use member::propose::Body;
+use lifecycle::Config;
+use member::{Body, Response};
 use prost::Message;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-use world::os::OsDisk;
+use world::OsDisk;
 
 use super::json::{lines, message, value};
 use super::node::Node;
@@ -144,7 +143,7 @@ fn read(node: &mut Node, method: &str, request: &Value) -> Result<Value, Status>
         "Cluster/MemberList" => {
             let mut header = header;
             header.as_mut().expect("made above").revision = 0;
-            let members = node.parts.cluster.members().iter().map(member::cluster::Member::to_pb).collect();
+            let members = node.parts.cluster.members().iter().map(member::Member::to_pb).collect();
             Ok(value("MemberListResponse", &pb::MemberListResponse { header, members }))
         }
         other => panic!("method {other}"),

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use prost::Message;
 use serde_json::Value;
 
-pub fn data(path: &str) -> PathBuf {
+pub(crate) fn data(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../data/fixtures").join(path)
 }
 
 /// The lines of a `.jsonl.gz`.
-pub fn lines(path: &str) -> Vec<Value> {
+pub(crate) fn lines(path: &str) -> Vec<Value> {
     let packed = std::fs::read(data(path)).expect("a fixture");
     let mut text = String::new();
     flate2::read::GzDecoder::new(&packed[..]).read_to_string(&mut text).expect("gzip");
@@ -19,7 +19,7 @@ pub fn lines(path: &str) -> Vec<Value> {
 }
 
 /// A request from its JSON.
-pub fn message<M: Message + Default>(name: &str, json: &Value) -> M {
+pub(crate) fn message<M: Message + Default>(name: &str, json: &Value) -> M {
     let text = json.to_string();
     let mut values = compat::protojson::Values::new(16 << 20);
     values.push(text.as_bytes());
@@ -33,7 +33,7 @@ pub fn message<M: Message + Default>(name: &str, json: &Value) -> M {
 }
 
 /// A message as JSON. The default package is `etcdserverpb`.
-pub fn value(name: &str, message: &impl Message) -> Value {
+pub(crate) fn value(name: &str, message: &impl Message) -> Value {
     let name = if name.contains('.') {
         name.to_owned()
     } else {

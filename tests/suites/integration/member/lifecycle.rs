@@ -8,12 +8,8 @@ use api::pb::raftpb::EntryType;
 use api::pb::walpb;
 use api::{Error, LeaseId};
 use bytes::Bytes;
-use lifecycle::bootstrap::{Config, Note, OpenError};
-use member::apply::Response;
-use member::cluster::{Member, MemberChange};
-use member::propose::Body;
-use member::replicate::EntryKind;
-use member::request::{Request, decode};
+use lifecycle::{Config, Note, OpenError};
+use member::{Body, EntryKind, Member, MemberChange, Request, Response, decode_request};
 use world::sim::SimDisk;
 
 use super::node::Node;
@@ -66,7 +62,7 @@ fn a_new_member_writes_the_same_entries_as_etcd() {
     assert_eq!(first.r#type, Some(EntryType::EntryConfChange as i32));
     assert_eq!(first.data.as_ref().map(Bytes::len), Some(91), "as long as etcd's");
     assert_eq!(log.entries[1].data, None);
-    let request = |at: usize| decode(log.entries[at].data.clone().expect("a request")).expect("a request");
+    let request = |at: usize| decode_request(log.entries[at].data.clone().expect("a request")).expect("a request");
     let ids = (request(2).id, request(3).id);
     assert_eq!(ids.0 >> 48, 0x13ae, "the member's low 16 bits");
     assert_eq!(ids.0 + 1, ids.1);
@@ -104,12 +100,12 @@ fn large_requests_trigger_a_disk_snapshot_by_size() {
     let mut config = config();
     config.snapshot_bytes = 100_000;
     let mut node = Node::start(&disk.dyn_disk(), &config, 1).expect("starts");
-    let before = node.parts.progress.snapshot_index();
+    let before = node.parts.progress.snapshots.index();
     let name = "x".repeat(10_000);
     for n in 0..25 {
         put(&mut node, &format!("{name}{n}"), 0).expect("puts");
     }
-    let made = node.parts.progress.snapshot_index() - before;
+    let made = node.parts.progress.snapshots.index() - before;
     assert!((15..25).contains(&made), "the second one after 20 entries, and not {made}");
 }
 
@@ -125,7 +121,7 @@ fn disk_snapshots_allow_purging_the_wal() {
     for n in 0..400 {
         put(&mut node, &format!("key{n}"), 0).expect("puts");
     }
-    assert_eq!(node.parts.progress.snapshot_index(), 399, "every 21 entries, as in etcd");
+    assert_eq!(node.parts.progress.snapshots.index(), 399, "every 21 entries, as in etcd");
     for _ in 0..301 {
         node.tick().expect("keeps running");
     }
@@ -270,7 +266,8 @@ fn a_single_member_applies_membership_changes() {
     let own = node.parts.member_id.0;
     let mut change = |change: MemberChange| {
         let id = node.parts.ids.next();
-        node.propose(id, EntryKind::ConfChange, change.to_entry(id)).expect("keeps running")
+        node.propose(id, EntryKind::ConfChange, change.to_entry(id, None))
+            .expect("keeps running")
     };
     let other = Member {
         id: 7,

@@ -6,23 +6,23 @@ use std::time::Duration;
 use api::pb::etcdserverpb::RequestHeader;
 use api::pb::raftpb;
 use api::{Status, Term};
-use lifecycle::bootstrap::{self, Config, OpenError, Opened};
-use member::apply::{ApplyOutcome, RequestResult, Response};
-use member::propose::{Body, wrap};
-use member::replicate::{Effect, Effects, EntryKind, Input, Proposal, ProposalId, Replicator, WalReader};
-use member::snapshot::Incoming;
+use lifecycle::{Config, OpenError, Opened};
+use member::{
+    ApplyOutcome, Body, Effect, Effects, EntryKind, Incoming, Input, Proposal, ProposalId, Replicator, RequestResult,
+    Response, WalReader, wrap_request,
+};
 use prost::Message;
 use world::DynDisk;
 
 /// A step of the simulated clock.
-pub const TICK: Duration = Duration::from_millis(100);
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 /// An error on which the real process would exit.
 #[derive(Debug)]
-pub struct Stopped(#[allow(dead_code)] pub String);
+pub(crate) struct Stopped(#[allow(dead_code)] pub String);
 
 /// One incarnation of a member.
-pub struct Node {
+pub(crate) struct Node {
     disk: DynDisk,
     config: Config,
     pub parts: Opened,
@@ -41,8 +41,8 @@ pub struct Node {
 
 impl Node {
     /// Opens the member's directory. Nothing is applied yet.
-    pub fn open(disk: &DynDisk, config: &Config, unix_ms: u64) -> Result<Node, OpenError> {
-        let mut parts = bootstrap::open(disk, config, Duration::ZERO, unix_ms)?;
+    pub(crate) fn open(disk: &DynDisk, config: &Config, unix_ms: u64) -> Result<Node, OpenError> {
+        let mut parts = lifecycle::open(disk, config, Duration::ZERO, unix_ms)?;
         let replicator = Replicator::new(parts.start.clone(), parts.progress.clone())?;
         let compactions = parts.unfinished_compaction.take().into_iter().collect();
         Ok(Node {
@@ -63,13 +63,13 @@ impl Node {
     }
 
     /// Opens it and runs until its attributes are applied.
-    pub fn start(disk: &DynDisk, config: &Config, unix_ms: u64) -> Result<Node, String> {
+    pub(crate) fn start(disk: &DynDisk, config: &Config, unix_ms: u64) -> Result<Node, String> {
         let mut node = Node::open(disk, config, unix_ms).map_err(|e| e.to_string())?;
         node.run_to_ready().map_err(|e| e.0)?;
         Ok(node)
     }
 
-    pub fn run_to_ready(&mut self) -> Result<(), Stopped> {
+    pub(crate) fn run_to_ready(&mut self) -> Result<(), Stopped> {
         for _ in 0..50 {
             self.tick()?;
             if self.parts.duties.is_published() && self.parts.cluster.version().is_some() && self.compactions.is_empty()
@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// Advances the clock by one heartbeat interval, and runs the periodic work.
-    pub fn tick(&mut self) -> Result<(), Stopped> {
+    pub(crate) fn tick(&mut self) -> Result<(), Stopped> {
         self.now += TICK;
         self.step(Input::Tick)?;
         self.duties()?;
@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Steps the replicator, and carries out all resulting effects.
-    pub fn step(&mut self, input: Input) -> Result<(), Stopped> {
+    pub(crate) fn step(&mut self, input: Input) -> Result<(), Stopped> {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             self.replicator.step(input, &mut self.effects);
@@ -144,7 +144,7 @@ impl Node {
             Effect::RecordSnapshot(record) => {
                 self.parts.wal.save_snapshot(&record).map_err(stopped)?;
                 self.parts.wal.release_locks_to(record.index.unwrap_or(0));
-                self.parts.progress.note_snapshot_recorded(record.index());
+                self.parts.progress.snapshots.note_recorded(record.index());
             }
             Effect::Refuse(id, refusal) => {
                 self.refused.insert(id.0, refusal.into());
@@ -157,7 +157,7 @@ impl Node {
             }
             Effect::Purge => {
                 let config = &self.config;
-                member::snapshot::purge(
+                member::purge_old_files(
                     &self.disk,
                     &config.wal_dir(),
                     &config.snap_dir(),
@@ -233,37 +233,37 @@ impl Node {
     }
 
     /// Commits the database, as the commit thread does periodically.
-    pub fn commit(&mut self) -> Result<(), Stopped> {
+    pub(crate) fn commit(&mut self) -> Result<(), Stopped> {
         self.parts.committer.commit().map(|_| ()).map_err(stopped)
     }
 
     /// Proposes a request, and waits for its result.
-    pub fn request(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
+    pub(crate) fn request(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
         self.try_request(body, &message.encode_to_vec()).expect("the member keeps running")
     }
 
     /// As `request`, authenticated as root.
-    pub fn request_as_root(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
+    pub(crate) fn request_as_root(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
         let header = RequestHeader {
             id: self.parts.ids.next(),
             username: "root".into(),
             auth_revision: self.parts.auth.revision(),
         };
-        let data = wrap(&header, body, &message.encode_to_vec());
+        let data = wrap_request(&header, body, &message.encode_to_vec());
         self.propose(header.id, EntryKind::Normal, data).expect("the member keeps running")
     }
 
     /// As `request`, with an encoded message. The outer error is fatal to the member.
-    pub fn try_request(&mut self, body: Body, raw: &[u8]) -> Result<Result<Response, Status>, Stopped> {
+    pub(crate) fn try_request(&mut self, body: Body, raw: &[u8]) -> Result<Result<Response, Status>, Stopped> {
         let id = self.parts.ids.next();
         let header = RequestHeader {
             id,
             ..RequestHeader::default()
         };
-        self.propose(id, EntryKind::Normal, wrap(&header, body, raw))
+        self.propose(id, EntryKind::Normal, wrap_request(&header, body, raw))
     }
 
-    pub fn propose(
+    pub(crate) fn propose(
         &mut self,
         id: u64,
         kind: EntryKind,
@@ -289,14 +289,14 @@ impl Node {
     }
 
     /// Runs all pending compactions to completion.
-    pub fn finish_compactions(&mut self) {
+    pub(crate) fn finish_compactions(&mut self) {
         while !self.compactions.is_empty() {
             self.tick().expect("the member keeps running");
         }
     }
 
     /// Shuts down cleanly.
-    pub fn stop(mut self) -> Result<(), Stopped> {
+    pub(crate) fn stop(mut self) -> Result<(), Stopped> {
         self.step(Input::Leave)?;
         self.commit()?;
         self.parts.wal.close().map_err(stopped)

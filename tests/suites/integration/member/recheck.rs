@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
-use backend::checksums::DiskCheck;
-use lifecycle::bootstrap::Config;
-use lifecycle::recheck::{Recheck, Step};
-use member::propose::Body;
+use backend::DiskCheck;
+use lifecycle::{Config, Recheck, RecheckStep};
+use member::Body;
 use world::Disk;
 use world::sim::SimDisk;
 
@@ -30,10 +29,10 @@ fn put_and_commit(node: &mut Node) {
     node.commit().unwrap();
 }
 
-fn attempt(disk: &SimDisk, node: &Node) -> Step {
+fn attempt(disk: &SimDisk, node: &Node) -> RecheckStep {
     let (mut recheck, handles) = (Recheck::new(&config().repair_files(&disk.dyn_disk())), node.parts.handles());
     std::iter::repeat_with(|| recheck.step(Duration::ZERO, &handles))
-        .find(|step| *step != Step::More)
+        .find(|step| *step != RecheckStep::More)
         .unwrap()
 }
 
@@ -41,7 +40,7 @@ fn attempt(disk: &SimDisk, node: &Node) -> Step {
 fn with_deleted_database(disk: &SimDisk) -> (Node, Vec<u8>) {
     let mut node = Node::start(&disk.dyn_disk(), &config(), 1).unwrap();
     put_and_commit(&mut node);
-    assert_eq!(attempt(disk, &node), Step::Idle);
+    assert_eq!(attempt(disk, &node), RecheckStep::Idle);
     assert!(node.parts.backend.dismiss_damage());
     let copy = disk.read_file(&config().db_path()).unwrap();
     disk.remove_file(&config().db_path()).unwrap();
@@ -54,11 +53,11 @@ fn an_exact_copy_of_a_missing_database_ends_no_quarantine() {
     let (node, copy) = with_deleted_database(&disk);
     let end = attempt(&disk, &node);
     assert!(
-        matches!(&end, Step::Damaged(found) if found.detail.contains("is missing")),
+        matches!(&end, RecheckStep::Damaged(found) if found.detail.contains("is missing")),
         "{end:?}"
     );
     disk.install_file(&config().db_path(), &copy).unwrap();
-    assert_ne!(attempt(&disk, &node), Step::Idle);
+    assert_ne!(attempt(&disk, &node), RecheckStep::Idle);
     assert!(!node.parts.backend.dismiss_damage());
 }
 
@@ -68,7 +67,7 @@ fn a_database_that_an_older_copy_has_replaced_ends_no_quarantine() {
     let (mut node, copy) = with_deleted_database(&disk);
     disk.install_file(&config().db_path(), &copy).unwrap();
     put_and_commit(&mut node);
-    assert_ne!(attempt(&disk, &node), Step::Idle);
+    assert_ne!(attempt(&disk, &node), RecheckStep::Idle);
     assert!(!node.parts.backend.dismiss_damage());
 }
 

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
-use lifecycle::bootstrap::{CleanStop, Config, Note};
-use member::maintenance::commits::{CommitPacer, MAX_COMMIT_DELAY};
-use member::propose::Body;
+use lifecycle::{CleanStop, Config, Note};
+use member::{Body, CommitPacer, MAX_COMMIT_DELAY};
 use world::OpenMode;
 use world::sim::{Fault, SimDisk};
 
@@ -58,10 +57,15 @@ fn until_the_log_is_replayed_the_revision_belongs_to_a_later_index_than_the_appl
     let disk = SimDisk::new();
     let mut node = start(&disk, 1);
     put(&mut node, 5, 10);
-    let (last, _, revision) = node.parts.progress.position();
+    let member::Position { index: last, revision, .. } = node.parts.progress.position();
     node.stop().expect("stops");
     let node = Node::open(&disk.dyn_disk(), &config(), 2 << 20).expect("opens");
-    let ((applied, _, reopened), consistent_index) = node.parts.progress.position_and_consistent_index();
+    let member::Position {
+        index: applied,
+        revision: reopened,
+        consistent_index,
+        ..
+    } = node.parts.progress.position();
     assert_eq!((applied < last, reopened, consistent_index), (true, revision, last));
 }
 
@@ -150,7 +154,7 @@ fn only_frequent_small_writes_wait_a_second_for_their_commit() {
     assert!(pacer.is_due(MAX_COMMIT_DELAY, &member));
     assert!(!pacer.is_due(MAX_COMMIT_DELAY + TICK, &member));
     assert!(pacer.is_due(MAX_COMMIT_DELAY + TICK, &member), "at a pause");
-    let quota = std::mem::replace(&mut member.quota, member::quota::Quota::new(1000));
+    let quota = std::mem::replace(&mut member.quota, member::Quota::new(1000));
     assert!(pacer.is_due(MAX_COMMIT_DELAY + TICK, &member), "near the quota");
     member.quota = quota;
     put(&mut node, 4, 600_000);

@@ -1,9 +1,8 @@
 //! The WAL of a restored member lacks the restored keys, although it begins at index 1.
 
 use api::MemberId;
-use lifecycle::bootstrap::Config;
-use lifecycle::bootstrap::restore::RestoredCluster;
-use member::replicate::{WalRead, WalReader};
+use lifecycle::{Config, RestoredCluster};
+use member::{WalRead, WalReader};
 use world::sim::SimDisk;
 
 use super::node::Node;

@@ -7,11 +7,8 @@ use std::time::Duration;
 use api::pb::raftpb;
 use api::{MemberId, RaftIndex, Term};
 use backend::{Backend, Batch, Bucket, schema};
-use lifecycle::bootstrap::{self, Config, Note, OpenError, Opened};
-use member::apply::ApplyOutcome;
-use member::cluster::Member;
-use member::propose::Body;
-use member::replicate::{Committed, EntryKind};
+use lifecycle::{Config, Note, OpenError, Opened};
+use member::{ApplyOutcome, Body, Committed, EntryKind, Member};
 use prost::Message;
 use serde_json::Value;
 
@@ -36,7 +33,7 @@ fn config(dir: PathBuf, name: &str) -> Config {
 }
 
 fn open(config: &Config) -> Result<Opened, OpenError> {
-    bootstrap::open(&disk(), config, Duration::ZERO, 1_800_000_000_000)
+    lifecycle::open(&disk(), config, Duration::ZERO, 1_800_000_000_000)
 }
 
 fn number(value: &Value) -> u64 {

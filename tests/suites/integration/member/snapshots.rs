@@ -9,16 +9,12 @@ use api::pb::etcdserverpb as pb;
 use api::pb::raftpb::{self, MessageType};
 use backend::{Batch, Bucket};
 use bytes::Bytes;
-use lifecycle::bootstrap::{Config, ExistingCluster};
-use lifecycle::scrub::{Progress, Scrub};
-use member::cluster::{Member, MemberChange};
-use member::database::DatabaseFile;
-use member::propose::Body;
-use member::replicate::{EntryKind, Input};
-use member::snapshot::{Incoming, Outgoing, ReceiveError, write_part};
-use world::os::SplitMix;
+use lifecycle::{Config, ExistingCluster, Scrub, ScrubProgress};
+use member::{
+    Body, DatabaseFile, EntryKind, Incoming, Input, Member, MemberChange, Outgoing, ReceiveError, write_part,
+};
 use world::sim::{Fault, SimDisk};
-use world::{DynDisk, OpenMode, Rng};
+use world::{DynDisk, OpenMode, Rng, SplitMix};
 
 use super::crash::{member_state, random_request};
 use super::node::{Node, Stopped};
@@ -43,7 +39,7 @@ fn leader() -> Node {
         ..Member::default()
     };
     let id = node.parts.ids.next();
-    let added = node.propose(id, EntryKind::ConfChange, MemberChange::Add(learner).to_entry(id));
+    let added = node.propose(id, EntryKind::ConfChange, MemberChange::Add(learner).to_entry(id, None));
     added.expect("keeps running").expect("is added");
     node
 }
@@ -209,9 +205,7 @@ fn every_handle_sees_the_installed_snapshot() {
         let mut responses = Vec::new();
         node.parts.store.watch_hub().dispatch();
         let header = pb::ResponseHeader::default();
-        while let mvcc::watch::Polled::More = stream.poll(&node.parts.store, &header, &mut responses).expect("history")
-        {
-        }
+        while let mvcc::Polled::More = stream.poll(&node.parts.store, &header, &mut responses).expect("history") {}
         responses
     };
     poll_watch(&node);
@@ -232,13 +226,13 @@ fn every_handle_sees_the_installed_snapshot() {
     assert_eq!(seen.last(), Some(&revision), "the watcher has seen what it missed");
 
     // Entries after the snapshot are written to the new file.
-    let entry = member::replicate::Committed {
+    let entry = member::Committed {
         index: RaftIndex(second.index().0 + 1),
         term: node.parts.progress.applied_term(),
         kind: EntryKind::Normal,
         data: wrapped_put(&leader, "behind"),
     };
-    let mut outcome = member::apply::ApplyOutcome::default();
+    let mut outcome = member::ApplyOutcome::default();
     node.parts.applier.apply(Duration::ZERO, &[entry], &mut outcome).expect("applies");
     node.commit().expect("commits");
     assert_eq!(node.parts.backend.committed_index(), RaftIndex(second.index().0 + 1));
@@ -258,7 +252,7 @@ fn wrapped_put(leader: &Node, key: &str) -> Bytes {
         key: Bytes::from(key.to_owned()),
         ..Default::default()
     };
-    member::propose::wrap(&header, Body::Put, &put.encode_to_vec())
+    member::wrap_request(&header, Body::Put, &put.encode_to_vec())
 }
 
 /// After a power loss at any disk call, the member starts with its old state or with the snapshot. It has the snapshot
@@ -346,7 +340,7 @@ fn an_image_with_a_corrupt_list_of_buckets_is_rejected() {
     let ends = (0..intact.len()).filter(|at| intact[*at..].starts_with(b"members_removed"));
     let offsets: Vec<usize> = ends.flat_map(|end| end - end % PAGE..=end).collect();
 
-    for context in [Some(outgoing.verify().expect("a digest")), None] {
+    for context in [Some(outgoing.verify().expect("a digest").0), None] {
         let has_digest = context.is_some();
         let incoming = Incoming::of(&raftpb::Message {
             snapshot: Some(outgoing.snapshot().clone()),
@@ -390,7 +384,7 @@ fn with_corrupt_bucket_name(disk: &SimDisk, config: &Config) -> (Node, Outgoing)
 #[test]
 fn a_member_that_has_lost_an_empty_bucket_sends_no_snapshot() {
     let (_node, outgoing) = with_corrupt_bucket_name(&SimDisk::new(), &config("m0", 1000));
-    let error = outgoing.verify().expect_err("is damaged").to_string();
+    let error = outgoing.verify().err().expect("is damaged").to_string();
     assert!(error.contains("is missing"), "{error}");
 }
 
@@ -400,9 +394,9 @@ fn the_scrubber_finds_the_loss_of_an_empty_bucket() {
     let (node, _) = with_corrupt_bucket_name(&disk, &config);
     let mut scrub = Scrub::new(&disk.dyn_disk(), &config.snap_dir(), &config.wal_dir());
     let handles = node.parts.handles();
-    let end = std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != Progress::More);
+    let end = std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != ScrubProgress::More);
     assert!(
-        matches!(&end, Some(Progress::Damaged(found)) if found.detail.contains("bucket")),
+        matches!(&end, Some(ScrubProgress::Damaged(found)) if found.detail.contains("bucket")),
         "{end:?}"
     );
 }
@@ -480,7 +474,7 @@ fn parts_omit_free_pages_and_are_accepted_in_any_order_but_only_complete() {
     let (disk, config) = (SimDisk::new(), learner_config(&leader));
     let _node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
     let (outgoing, file) = (take(&mut leader), file(&disk.dyn_disk(), &config));
-    let (size, (context, parts)) = (outgoing.image_size(), outgoing.verify_and_split().expect("intact"));
+    let (size, (context, parts)) = (outgoing.image_size(), outgoing.verify().expect("intact"));
     let parts = Vec::from_iter((0..parts.count()).map(|number| parts.read(number).expect("reads")));
     let sent: usize = parts.iter().map(Bytes::len).sum();
     assert!(

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use api::pb::{etcdserverpb as pb, raftpb};
 use bytes::Bytes;
-use lifecycle::bootstrap::Config;
-use member::propose::Body;
-use member::snapshot::{Incoming, Outgoing};
+use lifecycle::Config;
+use member::{Body, Incoming, Outgoing};
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 
@@ -171,7 +170,8 @@ fn an_outdated_wal_is_refused_also_after_an_unfinished_disk_snapshot() {
     let text = refusal(&disk.dyn_disk(), &outside);
     assert!(text.contains("undo a restore"), "{text}");
 
-    wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot).expect("a file without its WAL record");
+    wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot, &mut |_| {})
+        .expect("a file without its WAL record");
     let text = refusal(&disk.dyn_disk(), &outside);
     assert!(text.contains("undo a restore"), "{text}");
     assert!(holds(
@@ -191,7 +191,7 @@ fn an_outdated_wal_is_refused_also_if_an_obsolete_segment_is_corrupt() {
     put(&mut node, "new");
     node.commit().expect("commits");
     let snapshot = Outgoing::take(&node.parts.backend).expect("a snapshot").snapshot().clone();
-    wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot).expect("its file");
+    wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot, &mut |_| {}).expect("its file");
     node.parts.wal.save_snapshot(&Incoming::new(snapshot).record()).expect("its record");
     node.stop().expect("stops");
 
@@ -220,7 +220,8 @@ fn the_original_of_a_copied_wal_does_not_prevent_a_start() {
     let mut snapshot = run(&disk, &inside, "first");
     copy_wal(&disk, &inside, &outside);
     for key in ["second", "third"] {
-        wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot).expect("a file without its WAL record");
+        wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot, &mut |_| {})
+            .expect("a file without its WAL record");
         snapshot = run(&disk, &outside, key);
     }
     let original = wal::segments(&disk.dyn_disk(), &inside.wal_dir()).expect("a WAL")[0];

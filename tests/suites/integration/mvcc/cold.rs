@@ -9,13 +9,11 @@ use std::sync::Arc;
 use api::pb::etcdserverpb as pb;
 use api::pb::mvccpb::Event;
 use backend::Options;
-use mvcc::watch::{Polled, WatchStream};
-use mvcc::{CompactJob, Step, StoreOptions};
+use mvcc::{CompactJob, Polled, Step, StoreOptions, WatchStream};
 use prost::Message;
-use world::Rng;
 use world::cold::{give_up, if_cached};
-use world::os::SplitMix;
 use world::sim::SimDisk;
+use world::{Rng, SplitMix};
 
 use super::common::{DB, Member, checksums, options};
 

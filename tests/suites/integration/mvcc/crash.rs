@@ -10,9 +10,8 @@ use api::{RaftIndex, Revision, Term};
 use backend::{Backend, Bucket, schema};
 use common::{DB, Member, options};
 use mvcc::{NoLeases, Step, Store, StoreOptions};
-use world::Rng;
-use world::os::SplitMix;
 use world::sim::{Fault, SimDisk};
+use world::{Rng, SplitMix};
 
 const ENTRIES: u64 = 60;
 

@@ -10,8 +10,7 @@ use compat::protojson;
 use mvcc::{MvccError, Store, check};
 use prost::Message;
 use serde_json::Value;
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 fn from_json<M: Message + Default>(kind: &str, json: &Value) -> M {
     let text = json.to_string();

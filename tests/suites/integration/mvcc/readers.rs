@@ -8,8 +8,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request;
 use common::Member;
 use mvcc::{MvccError, NoLeases, RangeResult, RangeStream, Step, Store, kv::Kv};
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 /// The number of keys at every revision: each transaction deletes one and puts another.
 const LIVE_KEYS: i64 = 50;

@@ -5,12 +5,11 @@ use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::mvccpb::KeyValue;
 use bytes::{Bytes, BytesMut};
+use mvcc::check;
 use mvcc::kv::{self, Kv};
-use mvcc::{check, gosort};
 use proptest::prelude::*;
 use prost::Message;
-use world::Rng;
-use world::os::SplitMix;
+use world::{Rng, SplitMix};
 
 use super::common;
 
@@ -44,7 +43,7 @@ fn killer(n: u32) -> Vec<Item> {
     let mut ranks = vec![n; n as usize];
     let (mut solid, mut candidate) = (0, 0);
     let mut positions: Vec<u32> = (0..n).collect();
-    gosort::sort(&mut positions, |&x, &y| {
+    mvcc::go_sort(&mut positions, |&x, &y| {
         let (a, b) = (x as usize, y as usize);
         if ranks[a] == n && ranks[b] == n {
             ranks[if x == candidate { a } else { b }] = solid;
@@ -71,7 +70,7 @@ fn gosort_orders_ties_like_go() {
             "killer" => killer(n as u32),
             kind => ranks(kind, n, parts[2].parse().unwrap(), parts[3].parse().unwrap()),
         };
-        gosort::sort(&mut items, |a, b| a.0 < b.0);
+        mvcc::go_sort(&mut items, |a, b| a.0 < b.0);
         assert!(items.is_sorted_by_key(|(rank, _)| *rank), "{line}");
         assert_eq!(crc(&items).to_string(), parts[4], "{line}");
         cases += 1;

@@ -7,10 +7,8 @@ use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use backend::{Bucket, RevisionKey};
 use bytes::Bytes;
 use mvcc::kv::Kv;
-use mvcc::usage::row_under;
-use mvcc::{NoLeases, Store};
-use world::Rng;
-use world::os::SplitMix;
+use mvcc::{NoLeases, Store, row_under};
+use world::{Rng, SplitMix};
 
 use super::common::Member;
 

@@ -11,9 +11,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::mvccpb::Event;
 use common::{Member, gunzip};
 use compat::protojson;
-use mvcc::index::KeyRange;
-use mvcc::watch::{History, HistoryError, Polled, WatchStream};
-use mvcc::{StoreOptions, check};
+use mvcc::{History, HistoryError, KeyRange, Polled, StoreOptions, WatchStream, check};
 use prost::Message;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -87,7 +85,7 @@ fn server_header() -> pb::ResponseHeader {
 fn receive(history: &dyn History, stream: &WatchStream) -> Vec<pb::WatchResponse> {
     let mut responses = Vec::new();
     while stream.poll(history, &server_header(), &mut responses).unwrap() == Polled::More {}
-    let decode = |response: &mvcc::watch::RawWatchResponse| {
+    let decode = |response: &mvcc::RawWatchResponse| {
         let mut bytes = Vec::new();
         response.encode(&server_header(), &mut bytes);
         pb::WatchResponse::decode(&bytes[..]).unwrap()

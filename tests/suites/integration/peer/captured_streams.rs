@@ -3,7 +3,7 @@
 
 use api::pb::raftpb::{EntryType, Message, MessageType};
 use bytes::BytesMut;
-use peer::codec::{Frame, MessageDecoder, MsgAppDecoder, MsgAppEncoder, put_msgapp_heartbeat, put_stream_message};
+use peer::{Frame, MessageDecoder, MsgAppDecoder, MsgAppEncoder, put_msgapp_heartbeat, put_stream_message};
 use serde_json::Value;
 
 use super::captures::{Capture, dechunk, hex, split_head};

@@ -9,14 +9,14 @@ use serde_json::Value;
 
 /// One connection's bytes in both directions.
 #[derive(Default)]
-pub struct Conn {
+pub(crate) struct Conn {
     /// From the dialer to the listener.
     pub up: Vec<u8>,
     /// From the listener to the dialer.
     pub down: Vec<u8>,
 }
 
-pub struct Capture {
+pub(crate) struct Capture {
     pub name: &'static str,
     /// The file's first line: the members, with their versions and IDs.
     pub metadata: Value,
@@ -26,7 +26,7 @@ pub struct Capture {
 }
 
 impl Capture {
-    pub fn load(name: &'static str) -> Capture {
+    pub(crate) fn load(name: &'static str) -> Capture {
         let mut raw = lines(&format!("{name}.raw.jsonl.gz")).into_iter();
         let metadata = raw.next().expect("a first line");
         let mut conns: BTreeMap<i64, Conn> = BTreeMap::new();
@@ -49,16 +49,16 @@ impl Capture {
         }
     }
 
-    pub fn version_of(&self, member: &str) -> &str {
+    pub(crate) fn version_of(&self, member: &str) -> &str {
         self.metadata["members"][member]["version"].as_str().expect("a version")
     }
 
-    pub fn id_of(&self, member: &str) -> u64 {
+    pub(crate) fn id_of(&self, member: &str) -> u64 {
         hex(self.metadata["ids"][member].as_str().expect("an id"))
     }
 
     /// The decoded lines of one kind.
-    pub fn of_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Value> {
+    pub(crate) fn of_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Value> {
         self.decoded.iter().filter(move |line| line["kind"] == kind)
     }
 }
@@ -71,11 +71,11 @@ fn lines(file: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-pub fn hex(text: &str) -> u64 {
+pub(crate) fn hex(text: &str) -> u64 {
     u64::from_str_radix(text, 16).expect("hex")
 }
 
-pub fn base64(text: &str) -> Vec<u8> {
+pub(crate) fn base64(text: &str) -> Vec<u8> {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
     let (mut bits, mut bit_count) = (0u32, 0);
@@ -92,13 +92,13 @@ pub fn base64(text: &str) -> Vec<u8> {
 }
 
 /// Splits the first HTTP message in `bytes` into its start line and headers, and the remaining bytes.
-pub fn split_head(bytes: &[u8]) -> Option<(String, &[u8])> {
+pub(crate) fn split_head(bytes: &[u8]) -> Option<(String, &[u8])> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     Some((String::from_utf8_lossy(&bytes[..end]).into_owned(), &bytes[end + 4..]))
 }
 
 /// Returns the start line, and the headers by lower-case name.
-pub fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
+pub(crate) fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
     let mut lines = head.lines();
     let first = lines.next().unwrap_or_default().to_owned();
     let headers = lines.filter_map(|line| line.split_once(": "));
@@ -109,7 +109,7 @@ pub fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
 }
 
 /// Decodes a chunked body, which the capture may have truncated.
-pub fn dechunk(mut bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn dechunk(mut bytes: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let Some(end) = bytes.windows(2).position(|two| two == b"\r\n") {
         let length =

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use peer::codec::encode_message;
-use peer::{Refusal, RequestBody, StreamVerdict};
+use peer::{Refusal, RequestBody, StreamVerdict, encode_message};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

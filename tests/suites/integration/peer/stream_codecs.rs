@@ -2,7 +2,7 @@
 
 use api::pb::raftpb::Message;
 use bytes::{BufMut, Bytes, BytesMut};
-use peer::codec::{
+use peer::{
     CodecError, Frame, MessageDecoder, MsgAppDecoder, MsgAppEncoder, decode_message, encode_message, put_stream_message,
 };
 use proptest::prelude::*;

@@ -21,11 +21,11 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-pub const CLUSTER: ClusterId = ClusterId(0xd328a1d63d11b972);
+pub(crate) const CLUSTER: ClusterId = ClusterId(0xd328a1d63d11b972);
 
 /// The messages, reports, log lines and metrics that a transport has produced.
 #[derive(Default)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     pub messages: Mutex<Vec<Message>>,
     pub proposals: Mutex<Vec<Message>>,
     pub images: Mutex<Vec<(Message, Vec<u8>)>>,
@@ -46,24 +46,24 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn count(&self, kind: MessageType) -> usize {
+    pub(crate) fn count(&self, kind: MessageType) -> usize {
         self.messages.lock().iter().filter(|message| message.r#type() == kind).count()
     }
 
-    pub fn has_line(&self, text: &str) -> bool {
+    pub(crate) fn has_line(&self, text: &str) -> bool {
         self.lines.lock().iter().any(|line| line.contains(text))
     }
 
-    pub fn verdict(&self, id: MemberId) -> Option<StreamVerdict> {
+    pub(crate) fn verdict(&self, id: MemberId) -> Option<StreamVerdict> {
         self.verdicts.lock().get(&id.0).copied()
     }
 
-    pub fn unreachable(&self, id: MemberId) -> u64 {
+    pub(crate) fn unreachable(&self, id: MemberId) -> u64 {
         self.unreachable.lock().get(&id.0).copied().unwrap_or_default()
     }
 }
 
-pub struct RecordingHost(pub Arc<Recorder>);
+pub(crate) struct RecordingHost(pub Arc<Recorder>);
 
 impl Host for RecordingHost {
     fn process(&self, message: Message) -> Result<(), Refusal> {
@@ -166,7 +166,7 @@ impl Connect for PlainConnector {
 }
 
 /// Echoes the path and the body of any request outside `/raft`.
-pub struct EchoEndpoints;
+pub(crate) struct EchoEndpoints;
 
 impl PeerEndpoints for EchoEndpoints {
     fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<Bytes>> {
@@ -179,7 +179,7 @@ impl PeerEndpoints for EchoEndpoints {
 }
 
 /// Short intervals keep tests fast. The timeouts keep their defaults, to tolerate a busy machine.
-pub fn test_timing() -> Timing {
+pub(crate) fn test_timing() -> Timing {
     Timing {
         election: Duration::from_millis(400),
         redial: Duration::from_millis(10),
@@ -189,7 +189,7 @@ pub fn test_timing() -> Timing {
     }
 }
 
-pub fn config(id: u64, urls: Vec<String>) -> Config {
+pub(crate) fn config(id: u64, urls: Vec<String>) -> Config {
     Config {
         id: MemberId(id),
         cluster: CLUSTER,
@@ -201,7 +201,7 @@ pub fn config(id: u64, urls: Vec<String>) -> Config {
     }
 }
 
-pub struct Member {
+pub(crate) struct Member {
     pub id: MemberId,
     pub address: SocketAddr,
     pub transport: Transport,
@@ -211,11 +211,11 @@ pub struct Member {
 }
 
 impl Member {
-    pub async fn start(id: u64) -> Member {
+    pub(crate) async fn start(id: u64) -> Member {
         Member::start_with(TcpListener::bind("127.0.0.1:0").await.expect("a port"), id, |_| {}).await
     }
 
-    pub async fn start_with(listener: TcpListener, id: u64, change: impl FnOnce(&mut Config)) -> Member {
+    pub(crate) async fn start_with(listener: TcpListener, id: u64, change: impl FnOnce(&mut Config)) -> Member {
         let address = listener.local_addr().expect("an address");
         let mut config = config(id, vec![format!("http://{address}")]);
         change(&mut config);
@@ -250,20 +250,20 @@ impl Member {
         }
     }
 
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    pub fn add_peer(&self, other: &Member) {
+    pub(crate) fn add_peer(&self, other: &Member) {
         self.transport.add_peer(other.id, &[other.url()]).expect("a valid URL");
     }
 
-    pub fn message(&self, kind: MessageType, to: MemberId) -> Message {
+    pub(crate) fn message(&self, kind: MessageType, to: MemberId) -> Message {
         message(kind, self.id, to)
     }
 
     /// Stops gracefully, and returns the address, which is free again.
-    pub async fn shut_down(self) -> SocketAddr {
+    pub(crate) async fn shut_down(self) -> SocketAddr {
         self.transport.stop();
         self.stop.send_replace(true);
         self.listening.await.expect("listening");
@@ -271,19 +271,19 @@ impl Member {
     }
 
     /// Stops listening before its streams end.
-    pub async fn kill(self) {
+    pub(crate) async fn kill(self) {
         self.listening.abort();
         let _ = self.listening.await;
         self.transport.stop();
     }
 
-    pub fn has_streams_to(&self, other: &Member) -> bool {
+    pub(crate) fn has_streams_to(&self, other: &Member) -> bool {
         let attached = |kind| self.transport.is_attached(other.id, kind);
         attached(StreamKind::MsgApp) && attached(StreamKind::Message)
     }
 }
 
-pub fn message(kind: MessageType, from: MemberId, to: MemberId) -> Message {
+pub(crate) fn message(kind: MessageType, from: MemberId, to: MemberId) -> Message {
     Message {
         r#type: Some(kind as i32),
         from: Some(from.0),
@@ -294,7 +294,7 @@ pub fn message(kind: MessageType, from: MemberId, to: MemberId) -> Message {
 }
 
 /// A MsgApp with one entry, at `index + 1`.
-pub fn append(from: MemberId, to: MemberId, index: u64, data: Bytes) -> Message {
+pub(crate) fn append(from: MemberId, to: MemberId, index: u64, data: Bytes) -> Message {
     Message {
         log_term: Some(2),
         index: Some(index),
@@ -310,7 +310,7 @@ pub fn append(from: MemberId, to: MemberId, index: u64, data: Bytes) -> Message 
 }
 
 /// Starts members that are peers of each other, and waits until all streams are open.
-pub async fn cluster(size: u64) -> Vec<Member> {
+pub(crate) async fn cluster(size: u64) -> Vec<Member> {
     let mut members = Vec::new();
     for id in 1..=size {
         members.push(Member::start(id).await);
@@ -324,7 +324,7 @@ pub async fn cluster(size: u64) -> Vec<Member> {
     members
 }
 
-pub async fn wait_for_streams(members: &[Member]) {
+pub(crate) async fn wait_for_streams(members: &[Member]) {
     wait_until("all streams are open", || {
         let pairs = members.iter().flat_map(|a| members.iter().map(move |b| (a, b)));
         pairs.filter(|(a, b)| a.id != b.id).all(|(a, b)| a.has_streams_to(b))
@@ -333,7 +333,7 @@ pub async fn wait_for_streams(members: &[Member]) {
 }
 
 /// Polls `condition`, and panics if it is still false after 60 seconds.
-pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
@@ -342,7 +342,7 @@ pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Runs a test on two threads.
-pub fn run(test: impl Future<Output = ()>) {
+pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("a runtime").block_on(test);
 }

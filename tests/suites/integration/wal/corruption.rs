@@ -13,9 +13,8 @@ use history::{DIR, Model, Run, Step};
 use proptest::prelude::*;
 use wal::v2store::{self, Member, Membership};
 use wal::{SnapError, Wal, WalBatch, WalError, snap};
-use world::os::SplitMix;
 use world::sim::SimDisk;
-use world::{Disk, Rng};
+use world::{Disk, Rng, SplitMix};
 
 const SEGMENT_BYTES: u64 = 4096;
 const SECTOR: usize = 512;
@@ -147,7 +146,7 @@ fn check_corrupt_wal(files: &Files, written: &[Entry], at: &str) -> bool {
     let options = wal::Options {
         segment_bytes: SEGMENT_BYTES,
     };
-    let mut opened = match Wal::open_with(&dyn_disk, dir, &start, options) {
+    let mut opened = match Wal::open(&dyn_disk, dir, &start, options) {
         Ok(opened) => opened,
         Err(error) => {
             assert_names_a_file(&error, at);
@@ -207,7 +206,7 @@ fn bit_flip_never_loses_data_silently() {
     let (dyn_disk, dir, start) = (disk.dyn_disk(), Path::new(DIR), walpb::Snapshot::default());
     // Every read loads up to 1 MiB of the segment, and there is one read per bit.
     let options = wal::Options { segment_bytes: 16 << 10 };
-    let mut writer = Wal::create_with(&dyn_disk, dir, &[0x08, 0x05, 0x10, 0x06], options).unwrap();
+    let mut writer = Wal::create(&dyn_disk, dir, &[0x08, 0x05, 0x10, 0x06], options).unwrap();
     for index in 1..=40u64 {
         let entry = Entry {
             r#type: Some(0),
@@ -417,7 +416,7 @@ fn snapshot_files_are_saved_loaded_and_purged() {
     }
     let dyn_disk = disk.dyn_disk();
     for index in [0, 7, 9, 20, 300] {
-        snap::save(&dyn_disk, dir, &snapshot(index)).unwrap();
+        snap::save(&dyn_disk, dir, &snapshot(index), &mut |_| {}).unwrap();
     }
     let disk = disk.crash_losing_all(); // Saved files must survive a power loss.
     let dyn_disk = disk.dyn_disk();
@@ -457,7 +456,7 @@ fn failed_snapshot_save_leaves_no_file() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/snap"), 0o700).unwrap();
         disk.fault_at(disk.calls() + call, world::sim::Fault::Errno(world::sim::EIO));
-        let error = snap::save(&disk.dyn_disk(), Path::new("/snap"), &snapshot(7)).unwrap_err();
+        let error = snap::save(&disk.dyn_disk(), Path::new("/snap"), &snapshot(7), &mut |_| {}).unwrap_err();
         assert!(error.to_string().contains("/snap"), "{error}");
         assert!(disk.list(Path::new("/snap")).unwrap().is_empty());
     }

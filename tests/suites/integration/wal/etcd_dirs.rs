@@ -23,7 +23,7 @@ fn start_snapshot(fixture: &Fixture) -> walpb::Snapshot {
 
 /// Reopens the WAL, appends an entry, and reads it back.
 fn check_append(fixture: &Fixture, start: &walpb::Snapshot, last_index: u64, term: u64, at: &str) {
-    let opened = Wal::open(&fixture.dyn_disk, Path::new(DIR), start).unwrap();
+    let opened = Wal::open(&fixture.dyn_disk, Path::new(DIR), start, wal::Options::default()).unwrap();
     assert_eq!(opened.repaired, None, "{at}: needs no second repair");
     let mut writer = opened.wal;
     assert_eq!(writer.last_index(), last_index, "{at}");
@@ -69,7 +69,7 @@ fn check_dir(name: &str, expected: &Value) {
     assert!(read.start_found, "{name}");
     let torn = ["wal-torn", "last-body-zero"].iter().any(|fault| name.contains(fault));
     assert_eq!(read.end.torn.is_some(), torn, "{name}: {:?}", read.end);
-    let opened = Wal::open(disk, dir, &start).unwrap();
+    let opened = Wal::open(disk, dir, &start, wal::Options::default()).unwrap();
     assert_eq!(opened.repaired.is_some(), torn, "{name}");
     assert_eq!((&opened.entries, &opened.hard_state), (&read.entries, &read.hard_state), "{name}");
     assert!(opened.start_found && read.metadata.as_ref() == Some(&opened.metadata), "{name}");
@@ -103,7 +103,9 @@ fn check_rejected(fixture: &Fixture, name: &str, expected: &Value) {
     let errors = [
         wal::valid_snapshots(disk, dir).unwrap_err(),
         wal::read(disk, dir, &walpb::Snapshot::default()).unwrap_err(),
-        Wal::open(disk, dir, &walpb::Snapshot::default()).err().unwrap(),
+        Wal::open(disk, dir, &walpb::Snapshot::default(), wal::Options::default())
+            .err()
+            .unwrap(),
     ];
     let location = format!(
         "in file '{}' at position: {}",

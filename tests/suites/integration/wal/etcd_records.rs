@@ -148,7 +148,7 @@ fn records_match_the_golden_files() {
 /// Groups the records as Go's `Save` wrote them: entries, then at most one hard state.
 fn rewrite(records: &[Record], disk: &DynDisk, dir: &Path) {
     let metadata = &records.iter().find(|record| record.kind == kind::METADATA).unwrap().data;
-    let mut writer = Wal::create(disk, dir, metadata).unwrap();
+    let mut writer = Wal::create(disk, dir, metadata, wal::Options::default()).unwrap();
     let mut entries = Vec::new();
     let mut file = 0;
     let mut in_head = true;

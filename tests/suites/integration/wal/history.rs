@@ -8,16 +8,15 @@ use api::pb::raftpb::{ConfState, Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
 use wal::{Opened, Options, Wal, WalBatch, WalError};
-use world::Rng;
-use world::os::SplitMix;
 use world::sim::SimDisk;
+use world::{Rng, SplitMix};
 
-pub const DIR: &str = "/member/wal";
+pub(crate) const DIR: &str = "/member/wal";
 const METADATA: &[u8] = b"node and cluster";
 
 /// A record in the model.
 #[derive(Clone, Debug)]
-pub enum WrittenRecord {
+pub(crate) enum WrittenRecord {
     Entry(Entry),
     State(HardState),
     Snapshot(walpb::Snapshot),
@@ -25,7 +24,7 @@ pub enum WrittenRecord {
 
 /// One step of a history.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// Appends `entries` (0 to 3) entries of about `size` bytes, zero-filled if `zeros` is set. They overwrite up to
     /// `rewind` uncommitted entries. A hard state follows if `state` is set or the term changes.
     Append {
@@ -46,7 +45,7 @@ pub enum Step {
 
 /// The expected result of a replay.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Content {
+pub(crate) struct Content {
     pub start: walpb::Snapshot,
     pub entries: Vec<Entry>,
     pub hard_state: HardState,
@@ -54,7 +53,7 @@ pub struct Content {
 
 /// Every record written, and how many of them are synced.
 #[derive(Clone, Debug)]
-pub struct Model {
+pub(crate) struct Model {
     pub options: Options,
     pub created: bool,
     pub records: Vec<WrittenRecord>,
@@ -62,7 +61,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new(segment_bytes: u64) -> Model {
+    pub(crate) fn new(segment_bytes: u64) -> Model {
         Model {
             options: Options { segment_bytes },
             created: false,
@@ -76,7 +75,7 @@ impl Model {
     }
 
     /// The expected replay of the first `count` records, from the last valid snapshot.
-    pub fn content(&self, count: usize) -> Content {
+    pub(crate) fn content(&self, count: usize) -> Content {
         let mut log: Vec<Entry> = Vec::new();
         let mut content = Content::default();
         for record in &self.records[..count] {
@@ -119,7 +118,7 @@ impl Model {
 }
 
 /// Random steps.
-pub fn steps(rng: &mut SplitMix, count: usize) -> Vec<Step> {
+pub(crate) fn steps(rng: &mut SplitMix, count: usize) -> Vec<Step> {
     let mut below = |n: u64| rng.next_u64() % n;
     let step = |_| match below(20) {
         0..=9 => Step::Append {
@@ -139,7 +138,7 @@ pub fn steps(rng: &mut SplitMix, count: usize) -> Vec<Step> {
 }
 
 /// Applies steps to a WAL and to its model.
-pub struct Run {
+pub(crate) struct Run {
     pub disk: SimDisk,
     pub model: Model,
     pub wal: Option<Wal>,
@@ -147,7 +146,7 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn new(disk: &SimDisk, model: Model) -> Run {
+    pub(crate) fn new(disk: &SimDisk, model: Model) -> Run {
         Run {
             disk: disk.clone(),
             model,
@@ -157,7 +156,7 @@ impl Run {
     }
 
     /// Creates the WAL, or opens it if the model says that it exists.
-    pub fn start(&mut self) -> Result<(), WalError> {
+    pub(crate) fn start(&mut self) -> Result<(), WalError> {
         let disk = self.disk.dyn_disk();
         if self.model.created {
             self.wal = Some(self.reopen()?.wal);
@@ -167,20 +166,20 @@ impl Run {
         if disk.create_dir_all(parent, 0o700).is_err() || disk.sync_dir(Path::new("/")).is_err() {
             return Err(WalError::Poisoned { dir: parent.to_owned() });
         }
-        self.wal = Some(Wal::create_with(&disk, Path::new(DIR), METADATA, self.model.options)?);
+        self.wal = Some(Wal::create(&disk, Path::new(DIR), METADATA, self.model.options)?);
         self.model.created = true;
         self.model.mark_synced();
         Ok(())
     }
 
-    pub fn reopen(&self) -> Result<Opened, WalError> {
+    pub(crate) fn reopen(&self) -> Result<Opened, WalError> {
         let disk = self.disk.dyn_disk();
         let valid = wal::valid_snapshots(&disk, Path::new(DIR))?;
         let start = valid.last().cloned().unwrap_or_default();
-        Wal::open_with(&disk, Path::new(DIR), &start, self.model.options)
+        Wal::open(&disk, Path::new(DIR), &start, self.model.options)
     }
 
-    pub fn step(&mut self, step: &Step) -> Result<(), WalError> {
+    pub(crate) fn step(&mut self, step: &Step) -> Result<(), WalError> {
         match step {
             Step::Append { .. } => self.append(step),
             Step::Sync => self.sync(),
@@ -298,7 +297,7 @@ fn content_of(opened: &Opened, model: &Model) -> Content {
 
 /// Opens the WAL after a crash, and checks that it is a prefix of the model with all synced records. Returns a run that
 /// continues from that prefix.
-pub fn recover(disk: &SimDisk, before: &Model) -> Run {
+pub(crate) fn recover(disk: &SimDisk, before: &Model) -> Run {
     let mut run = Run::new(disk, before.clone());
     run.payload_counter = 1 << 32;
     let dyn_disk = disk.dyn_disk();

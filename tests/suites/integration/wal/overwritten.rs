@@ -61,7 +61,9 @@ fn a_snapshot_at_the_last_entry_hides_overwritten_entries_from_etcd() {
         if restarts {
             let Log { disk, wal } = log;
             wal.close().unwrap();
-            let wal = Wal::open(&disk, Path::new(DIR), &walpb::Snapshot::default()).unwrap().wal;
+            let wal = Wal::open(&disk, Path::new(DIR), &walpb::Snapshot::default(), wal::Options::default())
+                .unwrap()
+                .wal;
             log = Log { disk, wal };
         }
         log.wal.save_snapshot(&snapshot(4, 6)).unwrap();

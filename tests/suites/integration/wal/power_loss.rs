@@ -9,9 +9,8 @@ use api::pb::{raftpb, walpb};
 use history::{Model, Run, Step, recover, steps};
 use proptest::prelude::*;
 use wal::{SnapError, Wal, WalError, snap};
-use world::os::SplitMix;
 use world::sim::{EIO, ENOSPC, Fate, Fault, SimDisk};
-use world::{Disk, OpenMode};
+use world::{Disk, OpenMode, SplitMix};
 
 /// Runs a history to its end or to the first error.
 fn run_history(disk: &SimDisk, segment_bytes: u64, history: &[Step]) -> (Run, Option<WalError>) {
@@ -348,7 +347,7 @@ fn open_syncs_the_name_of_a_renamed_wal_directory() {
     let (disk, renamed) = (SimDisk::new(), Path::new("/member/renamed"));
     with_unsynced_entry(&disk).close().unwrap();
     disk.rename(Path::new(history::DIR), renamed).unwrap();
-    let _opened = Wal::open(&disk.dyn_disk(), renamed, &walpb::Snapshot::default()).unwrap();
+    let _opened = Wal::open(&disk.dyn_disk(), renamed, &walpb::Snapshot::default(), wal::Options::default()).unwrap();
     assert!(disk.crash_losing_all().exists(renamed).unwrap());
 }
 

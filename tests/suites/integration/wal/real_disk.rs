@@ -7,8 +7,7 @@ use api::pb::raftpb::{ConfState, Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
 use wal::{Options, PrepareJob, Prepared, Wal, WalBatch, WalError};
-use world::DynDisk;
-use world::os::OsDisk;
+use world::{DynDisk, OsDisk};
 
 const OPTIONS: Options = Options { segment_bytes: 200_000 };
 
@@ -42,13 +41,13 @@ fn create_append_purge_and_reopen() {
     let disk: DynDisk = Arc::new(OsDisk::default());
     // Users often pass --wal-dir with a trailing slash.
     let dir = temp.path().join("wal/");
-    let mut log = Wal::create_with(&disk, &dir, b"metadata", OPTIONS).unwrap();
+    let mut log = Wal::create(&disk, &dir, b"metadata", OPTIONS).unwrap();
     assert!(matches!(
-        Wal::create_with(&disk, &dir, b"metadata", OPTIONS),
+        Wal::create(&disk, &dir, b"metadata", OPTIONS),
         Err(WalError::AlreadyExists { .. })
     ));
     let start = walpb::Snapshot::default();
-    assert!(matches!(Wal::open_with(&disk, &dir, &start, OPTIONS), Err(WalError::Locked { .. })));
+    assert!(matches!(Wal::open(&disk, &dir, &start, OPTIONS), Err(WalError::Locked { .. })));
     for index in 1..=150 {
         append(&mut log, index);
         if let Some(job) = log.segment_to_prepare() {
@@ -77,7 +76,7 @@ fn create_append_purge_and_reopen() {
     assert_eq!(left.len(), 2, "{left:?}");
 
     assert_eq!(wal::valid_snapshots(&disk, &dir).unwrap().len(), 1);
-    let opened = Wal::open_with(&disk, &dir, &snapshot, OPTIONS).unwrap();
+    let opened = Wal::open(&disk, &dir, &snapshot, OPTIONS).unwrap();
     assert_eq!(opened.entries, (101..=150).map(entry).collect::<Vec<_>>());
     assert_eq!((opened.hard_state.commit, opened.repaired), (Some(150), None));
 }
@@ -96,7 +95,7 @@ fn segments_rotate_while_preallocation_is_pending() {
     let temp = tempfile::tempdir().unwrap();
     let disk: DynDisk = Arc::new(OsDisk::default());
     let dir = temp.path().join("wal");
-    let mut log = Wal::create_with(&disk, &dir, b"metadata", OPTIONS).unwrap();
+    let mut log = Wal::create(&disk, &dir, b"metadata", OPTIONS).unwrap();
     let (mut index, mut prepared) = (0, None);
     while wal::segments(&disk, &dir).unwrap().len() < 5 {
         index += 1;
@@ -111,7 +110,7 @@ fn segments_rotate_while_preallocation_is_pending() {
         append(&mut log, index);
     }
     drop(log);
-    let log = Wal::open_with(&disk, &dir, &walpb::Snapshot::default(), OPTIONS).unwrap();
+    let log = Wal::open(&disk, &dir, &walpb::Snapshot::default(), OPTIONS).unwrap();
     assert_eq!(log.entries.len() as u64, index);
 }
 
@@ -122,12 +121,10 @@ fn the_current_and_the_next_segment_are_allocated_also_after_a_restart() {
     let temp = tempfile::tempdir().unwrap();
     let disk: DynDisk = Arc::new(OsDisk::without_sync());
     let options = Options { segment_bytes: 8 << 20 };
-    let mut log = Wal::create_with(&disk, temp.path(), b"metadata", options).unwrap();
+    let mut log = Wal::create(&disk, temp.path(), b"metadata", options).unwrap();
     append(&mut log, 1);
     drop(log);
-    let mut log = Wal::open_with(&disk, temp.path(), &walpb::Snapshot::default(), options)
-        .unwrap()
-        .wal;
+    let mut log = Wal::open(&disk, temp.path(), &walpb::Snapshot::default(), options).unwrap().wal;
     let job = log.segment_to_prepare().expect("a job");
     log.prepared(job.run(&disk));
     for name in [wal::segments(&disk, temp.path()).unwrap()[0].to_string(), "0.tmp".to_owned()] {
@@ -142,7 +139,7 @@ fn next_segment_is_zero_filled_only_for_small_syncs() {
         let temp = tempfile::tempdir().unwrap();
         let disk: DynDisk = Arc::new(OsDisk::without_sync());
         let options = Options { segment_bytes: 8 << 20 };
-        let mut log = Wal::create_with(&disk, temp.path(), b"metadata", options).unwrap();
+        let mut log = Wal::create(&disk, temp.path(), b"metadata", options).unwrap();
         while log.total_bytes() < options.segment_bytes / 2 {
             let entries: Vec<Entry> = (1..=entries_per_sync).map(|n| entry(log.last_index() + n)).collect();
             log.append(&WalBatch {

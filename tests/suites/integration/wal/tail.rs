@@ -10,22 +10,22 @@ use world::DynDisk;
 use world::sim::SimDisk;
 
 const OPTIONS: Options = Options { segment_bytes: 20_000 };
-pub const DIR: &str = "/wal";
+pub(crate) const DIR: &str = "/wal";
 
-pub struct Log {
+pub(crate) struct Log {
     pub disk: DynDisk,
     pub wal: Wal,
 }
 
 impl Log {
-    pub fn new() -> Log {
+    pub(crate) fn new() -> Log {
         let disk = SimDisk::new().dyn_disk();
-        let wal = Wal::create_with(&disk, Path::new(DIR), b"metadata", OPTIONS).unwrap();
+        let wal = Wal::create(&disk, Path::new(DIR), b"metadata", OPTIONS).unwrap();
         Log { disk, wal }
     }
 
     /// Appends entries, and a hard state with this commit index.
-    pub fn append(&mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, commit: u64) {
+    pub(crate) fn append(&mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, commit: u64) {
         let entries: Vec<Entry> = indexes.map(|index| entry(term, index)).collect();
         let state = HardState {
             term: Some(term),
@@ -39,7 +39,7 @@ impl Log {
         self.wal.append(&batch).unwrap();
     }
 
-    pub fn tail(&self, next: u64) -> Tail {
+    pub(crate) fn tail(&self, next: u64) -> Tail {
         Tail::new(&self.disk, Path::new(DIR), next)
     }
 }
@@ -54,7 +54,7 @@ fn entry(term: u64, index: u64) -> Entry {
 }
 
 /// Term and index of each entry read.
-pub fn read(tail: &mut Tail, applied: (u64, u64), max_bytes: usize) -> Vec<(u64, u64)> {
+pub(crate) fn read(tail: &mut Tail, applied: (u64, u64), max_bytes: usize) -> Vec<(u64, u64)> {
     let entries = tail.read(applied, max_bytes).unwrap();
     entries.iter().map(|entry| (entry.term.unwrap(), entry.index.unwrap())).collect()
 }

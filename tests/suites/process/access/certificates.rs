@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use net::tls::{ServerTls, TlsSettings};
+use net::{ServerTls, TlsSettings};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -153,7 +153,7 @@ async fn the_proxy_verifies_the_cluster() {
 #[tokio::test]
 async fn the_client_verifies_the_cluster() {
     assert_verifies_server(async |address, ca, _| {
-        let files = dial::tls::Files {
+        let files = dial::TlsFiles {
             authorities: ca.path("ca.pem"),
             ..Default::default()
         };

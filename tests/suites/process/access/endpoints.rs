@@ -97,7 +97,7 @@ fn path_literals(source: &str) -> Vec<String> {
 }
 
 /// The JSON gateway's table: each HTTP path, followed by its gRPC path.
-pub fn gateway_paths() -> Vec<String> {
+pub(crate) fn gateway_paths() -> Vec<String> {
     let source = source("gateway/src/gateway.rs");
     let (_, table) = source.split_once("const PATHS").expect("the gateway's table");
     path_literals(table.split_once("];").expect("the end of the table").0)

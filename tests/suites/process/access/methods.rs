@@ -4,7 +4,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 
-use api::methods::METHODS;
+use api::METHODS;
 use api::pb::etcdserverpb as pb;
 use prost::Message;
 use serde_json::Value;

@@ -13,8 +13,7 @@ use std::path::Path;
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
 use compat::protojson;
-use http2::client::Client;
-use http2::{Encoded, MessageReceiver, Metadata};
+use http2::{Client, Encoded, MessageReceiver, Metadata};
 use prost::Message;
 use serde_json::Value;
 

@@ -18,12 +18,12 @@ fn dry_run(url: &str, data_dir: &Path) -> String {
         output_dir: None,
         bump_revision: 0,
     };
-    let options = recover::Options {
+    let options = etcdutl::RecoverOptions {
         backup: Some(url.to_owned()),
         is_dry_run: true,
         ..Default::default()
     };
-    recover_with(&disk(), &request, &options, log::nowhere).unwrap_or_else(|failure| failure.to_stderr(true))
+    recover(&disk(), &request, &options, etcdutl::log_nowhere).unwrap_or_else(|failure| failure.to_stderr(true))
 }
 
 /// Runs the printed command that recovers from the backup. The test's paths need no quotes.
@@ -34,10 +34,7 @@ fn follow(refusal: &str, history: &str) {
         .expect(refusal)
         .replace("HISTORY", history);
     let (arguments, moves) = line.split_once(" && ").unwrap();
-    assert_eq!(
-        etcdutl::commands::main(&arguments.split(' ').map(Into::into).collect::<Vec<_>>()),
-        0
-    );
+    assert_eq!(etcdutl::main(&arguments.split(' ').map(Into::into).collect::<Vec<_>>()), 0);
     assert!(std::process::Command::new("sh").args(["-c", moves]).status().unwrap().success());
 }
 
@@ -69,7 +66,7 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
             initial_advertise_peer_urls: peer_url,
             ..restore_options(&fixture.url, &fixture.spec.data, end)
         };
-        restore(&disk(), &successor, log::nowhere).unwrap();
+        restore(&disk(), &successor, etcdutl::log_nowhere).unwrap();
         let member = fixture.spec.start();
         put(&member, b"only in the successor".to_vec()).await;
         let successors_last = back_up(&member).await;
@@ -84,7 +81,9 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
             output_dir: Some(output.clone()),
             bump_revision: 0,
         };
-        let refusal = recover::recover(&disk(), &request, log::nowhere).unwrap_err().to_stderr(true);
+        let refusal = etcdutl::recover(&disk(), &request, &Default::default(), etcdutl::log_nowhere)
+            .unwrap_err()
+            .to_stderr(true);
         assert_eq!(
             refusal.contains("these directories hold writes that it lacks"),
             is_fork,
@@ -98,11 +97,11 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
         let url = if is_fork { listed_histories(&refusal)[1] } else { named };
         assert_eq!(fixture.restored_revision(url), Ok(successors_last));
         assert!(refusal.contains("add --ignore-backup"), "{refusal}");
-        let options = recover::Options {
+        let options = etcdutl::RecoverOptions {
             ignores_backup: true,
             ..Default::default()
         };
-        recover_with(&disk(), &request, &options, log::nowhere).unwrap();
+        recover(&disk(), &request, &options, etcdutl::log_nowhere).unwrap();
         assert_eq!(hashkv(&disk(), &output.join("member/snap/db"), 0).unwrap().revision, last);
     }
 }
@@ -185,7 +184,7 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
             mark_compacted: false,
             ..options
         },
-        log::nowhere,
+        etcdutl::log_nowhere,
     )
     .unwrap();
     let options = crate::disaster_recovery::restore_options(&database, &recreated, 0, &cluster, url);
@@ -196,7 +195,7 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
             mark_compacted: true,
             ..options
         },
-        log::nowhere,
+        etcdutl::log_nowhere,
     )
     .unwrap();
     copy(&early, &forced);
@@ -241,7 +240,7 @@ async fn recover_notices_the_backup_of_a_cluster_that_was_restored_from_a_file()
                 initial_cluster_token: token.into(),
                 ..options
             },
-            log::nowhere,
+            etcdutl::log_nowhere,
         )
         .unwrap();
         fixture.spec.extra = flags;

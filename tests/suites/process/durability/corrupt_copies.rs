@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use etcdutl::keys::Keys;
+use etcdutl::Keys;
 use serde_json::json;
 
 use super::strace::{self, Kind};

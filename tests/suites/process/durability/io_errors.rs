@@ -179,10 +179,15 @@ async fn an_entry_that_cannot_be_applied_is_fatal() {
         }),
         ..pb::InternalRaftRequest::default()
     };
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-    let mut wal = Wal::open(&disk, &spec.data.join("member/wal"), &walpb::Snapshot::default())
-        .unwrap()
-        .wal;
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    let mut wal = Wal::open(
+        &disk,
+        &spec.data.join("member/wal"),
+        &walpb::Snapshot::default(),
+        wal::Options::default(),
+    )
+    .unwrap()
+    .wal;
     let entry = raftpb::Entry {
         r#type: None,
         term: wal.hard_state().term,

@@ -12,7 +12,7 @@ const CALLS: &str = "--trace=/^(p?write|send|copy_file_range|fsync|fdatasync|fad
 const DISPOSABLE: [&str; 4] = ["checksums", "checksums.tmp", "clean-stop", "unsynced"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Write,
     Sync,
     /// Drops a file from the page cache.
@@ -25,7 +25,7 @@ pub enum Kind {
 
 /// A system call that succeeded.
 #[derive(Debug)]
-pub struct Call {
+pub(crate) struct Call {
     pub kind: Kind,
     /// For a rename, the new path.
     pub path: PathBuf,
@@ -75,18 +75,18 @@ impl Call {
         self.kind == kind && self.path == path
     }
 
-    pub fn precedes(&self, other: &Call) -> bool {
+    pub(crate) fn precedes(&self, other: &Call) -> bool {
         self.returned < other.began
     }
 
     /// Whether it writes one of bbolt's meta pages, which have this magic number.
-    pub fn is_commit(&self) -> bool {
+    pub(crate) fn is_commit(&self) -> bool {
         self.text.starts_with("pwrite") && self.text.contains(r"\355\332\f\355")
     }
 }
 
 /// The calls of one process, in the order in which they returned.
-pub struct Trace(Vec<Call>);
+pub(crate) struct Trace(Vec<Call>);
 
 impl Trace {
     /// Reads the trace, and asserts the rules.
@@ -155,7 +155,7 @@ impl Trace {
         }
     }
 
-    pub fn assert_synced_between(&self, path: &Path, first: &Call, second: &Call) {
+    pub(crate) fn assert_synced_between(&self, path: &Path, first: &Call, second: &Call) {
         let is_between = |sync: &Call| sync.is(Kind::Sync, path) && first.precedes(sync) && sync.precedes(second);
         assert!(
             self.0.iter().any(is_between),
@@ -164,12 +164,12 @@ impl Trace {
     }
 
     /// The calls whose line contains `text`. In a line, a descriptor's path ends with `>`, and any other with `"`.
-    pub fn all(&self, kind: Kind, text: &str) -> Vec<&Call> {
+    pub(crate) fn all(&self, kind: Kind, text: &str) -> Vec<&Call> {
         self.0.iter().filter(|call| call.kind == kind && call.text.contains(text)).collect()
     }
 
     /// Returns the first such call. A test thereby shows that the rules had something to check.
-    pub fn expect(&self, kind: Kind, text: &str) -> &Call {
+    pub(crate) fn expect(&self, kind: Kind, text: &str) -> &Call {
         self.all(kind, text)
             .first()
             .copied()
@@ -191,12 +191,12 @@ fn run_under_strace(spec: &mut MemberSpec, options: &str) {
 }
 
 /// Traces the member from its next start until [`stop`].
-pub fn record(spec: &mut MemberSpec) {
+pub(crate) fn record(spec: &mut MemberSpec) {
     run_under_strace(spec, &format!("-y -s 600 '{CALLS}'"));
 }
 
 /// From the member's next start, these calls fail with EIO for `path`.
-pub fn inject_error(spec: &mut MemberSpec, calls: &str, path: &Path) {
+pub(crate) fn inject_error(spec: &mut MemberSpec, calls: &str, path: &Path) {
     run_under_strace(
         spec,
         &format!("-P '{}' '--trace={calls}' '--inject={calls}:error=EIO'", path.display()),
@@ -204,7 +204,7 @@ pub fn inject_error(spec: &mut MemberSpec, calls: &str, path: &Path) {
 }
 
 /// Stops a traced member, and asserts the rules.
-pub async fn stop(spec: &MemberSpec, member: Member) -> Trace {
+pub(crate) async fn stop(spec: &MemberSpec, member: Member) -> Trace {
     let process = format!("{} ", member.pid());
     member.terminate();
     let is_complete = async || {
@@ -218,7 +218,7 @@ pub async fn stop(spec: &MemberSpec, member: Member) -> Trace {
 
 /// Runs an `etcdctl` or `etcdutl` command, in which `$DIR` stands for `dir`, and asserts the rules. `options` are for
 /// strace.
-pub fn try_run(dir: &Path, command: &str, options: &[&str]) -> (Output, Trace) {
+pub(crate) fn try_run(dir: &Path, command: &str, options: &[&str]) -> (Output, Trace) {
     let mut words = command.split(' ').map(|word| word.replace("$DIR", dir.to_str().unwrap()));
     let binary = etcd_binary().with_file_name(words.next().unwrap());
     assert!(binary.exists(), "{binary:?} is missing: build it in the same profile as the tests");
@@ -234,7 +234,7 @@ pub fn try_run(dir: &Path, command: &str, options: &[&str]) -> (Output, Trace) {
 }
 
 /// Like [`try_run`], for a command that must succeed.
-pub fn run(dir: &Path, command: &str) -> Trace {
+pub(crate) fn run(dir: &Path, command: &str) -> Trace {
     let (output, trace) = try_run(dir, command, &[]);
     assert!(output.status.success(), "{command}: {output:?}");
     trace

@@ -46,7 +46,7 @@ fn the_doctor_reports_a_watch_from_before_a_restore() {
 }
 
 /// The severity of a finding. Others are ignored, because a busy host causes some.
-pub fn severity<'d>(diagnosis: &'d Value, id: &str) -> Option<&'d str> {
+pub(crate) fn severity<'d>(diagnosis: &'d Value, id: &str) -> Option<&'d str> {
     let findings = diagnosis["findings"].as_array().unwrap();
     findings.iter().find(|finding| finding["id"] == id)?["severity"].as_str()
 }

@@ -167,9 +167,9 @@ async fn a_member_that_alone_was_restored_returns_by_the_printed_command() {
     cluster.put(1, "key", "later").await;
     std::fs::remove_dir_all(&data).unwrap();
     let initial = [0, 1, 2].map(|index| format!("m{index}={}", peer_url(&cluster.specs[index])));
-    let restore = etcdutl::restore::Restore {
+    let restore = etcdutl::Restore {
         snapshot,
-        until: etcdutl::restore::Until::Newest,
+        until: etcdutl::Until::Newest,
         name: "m0".to_owned(),
         data_dir: Some(data.clone()),
         wal_dir: None,
@@ -180,8 +180,8 @@ async fn a_member_that_alone_was_restored_returns_by_the_printed_command() {
         bump_revision: 0,
         mark_compacted: false,
     };
-    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-    etcdutl::restore::restore(&disk, &restore, etcdutl::log::nowhere).unwrap();
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    etcdutl::restore(&disk, &restore, etcdutl::log_nowhere).unwrap();
     assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
 
     let log = cluster.log(0);

@@ -21,7 +21,7 @@ use testkit::member::{Member, etcd_binary};
 use testkit::wait::WAIT_TIMEOUT;
 
 /// Cargo gives a binary's path only to its own package. It builds this one for that package's test named `process`.
-pub fn binary() -> PathBuf {
+pub(crate) fn binary() -> PathBuf {
     let binary = etcd_binary().with_file_name("etcdctl");
     assert!(binary.exists(), "{binary:?} is missing: run `cargo test` without `--package`");
     binary

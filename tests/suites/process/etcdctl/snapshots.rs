@@ -91,8 +91,8 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
     run(&["put", "app/lock", "held", "--lease", &lease]);
     assert!(run(&["backup", "now"]).contains("restorable to revision 9"));
     assert!(run(&["backup", "status", "-w", "json"]).contains("\"snapshotRevision\":9"));
-    let (disk, newest): (world::DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), Default::default());
-    etcdutl::backup::export(&disk, &format!("file://{backup}"), newest, file.as_ref(), etcdutl::log::nowhere).unwrap();
+    let (disk, newest): (world::DynDisk, _) = (std::sync::Arc::new(world::OsDisk::default()), Default::default());
+    etcdutl::export_backup(&disk, &format!("file://{backup}"), newest, file.as_ref(), etcdutl::log_nowhere).unwrap();
     run(&["lease", "revoke", &lease]);
     run(&["del", "", "--prefix"]);
     run(&["put", "app/1", "new"]);

@@ -11,7 +11,7 @@ use super::{begin, json, run};
 
 fn etcdutl(arguments: &[&str]) -> String {
     let arguments = Vec::from_iter(arguments.iter().map(Into::into));
-    let call = etcdutl::commands::ETCDUTL.call(&arguments).unwrap();
+    let call = etcdutl::ETCDUTL.call(&arguments).unwrap();
     (call.run)(&call.arguments, &call.flags).unwrap()
 }
 

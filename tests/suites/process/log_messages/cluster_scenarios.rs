@@ -17,7 +17,7 @@ const MEMBER_UPDATE: &str = "/etcdserverpb.Cluster/MemberUpdate";
 const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 
 /// Adds a learner, promotes it, updates its peer URL and removes it.
-pub async fn membership_changes(dir: &Path) {
+pub(crate) async fn membership_changes(dir: &Path) {
     let mut cluster = Cluster::start(dir, None);
     cluster.leader().await;
     let mut spec = named_spec(dir, 3);
@@ -57,7 +57,7 @@ pub async fn membership_changes(dir: &Path) {
 
 /// Runs a compaction hash check. Then the leader is paused, then stopped, which transfers leadership. Finally the
 /// quorum is lost, and a read times out.
-pub async fn leader_failures(dir: &Path) {
+pub(crate) async fn leader_failures(dir: &Path) {
     let mut cluster = Cluster::start_with(dir, None, &[("compact-hash-check-time", "200ms")]);
     cluster.put(0, "k", "v").await;
     let compaction = pb::CompactionRequest {
@@ -110,7 +110,7 @@ async fn make_follower_lag(cluster: &mut Cluster) -> usize {
 const SHORT_RAFT_LOG: &[(&str, &str)] = &[("snapshot-count", "10"), ("snapshot-catchup-entries", "5")];
 
 /// A lagging follower catches up from a snapshot.
-pub async fn snapshot_catch_up(dir: &Path) {
+pub(crate) async fn snapshot_catch_up(dir: &Path) {
     let mut cluster = Cluster::start_with(dir, None, SHORT_RAFT_LOG);
     let lagging = make_follower_lag(&mut cluster).await;
     cluster.restart(lagging);
@@ -118,7 +118,7 @@ pub async fn snapshot_catch_up(dir: &Path) {
 }
 
 /// A follower crashes between receiving a snapshot and opening it, and recovers from it at the next start.
-pub async fn crash_during_snapshot_install(dir: &Path) {
+pub(crate) async fn crash_during_snapshot_install(dir: &Path) {
     let mut cluster = Cluster::start_with(dir, None, SHORT_RAFT_LOG);
     let lagging = make_follower_lag(&mut cluster).await;
     let crash = ("GOFAIL_FAILPOINTS".to_owned(), "applyBeforeOpenSnapshot=panic".to_owned());
@@ -134,7 +134,7 @@ pub async fn crash_during_snapshot_install(dir: &Path) {
 }
 
 /// The database is rolled back to a state older than the last snapshot in the WAL, so startup fails.
-pub async fn rolled_back_database(dir: &Path) {
+pub(crate) async fn rolled_back_database(dir: &Path) {
     let spec = MemberSpec::new(dir).with(&["--snapshot-count=5"]);
     let database = spec.data.join("member/snap/db");
     let (first, spec) = tokio::task::spawn_blocking(move || (spec.start(), spec))
@@ -165,11 +165,11 @@ async fn expect_peer_rejection(dir: &Path, address: &str, extra_flags: &[(&'stat
     until(check, || cluster.log(0)).await;
 }
 
-pub async fn wrong_certificate_address(dir: &Path) {
+pub(crate) async fn wrong_certificate_address(dir: &Path) {
     expect_peer_rejection(dir, "127.0.0.2", &[], &["x509: certificate is valid for"]).await;
 }
 
-pub async fn disallowed_peer_hostname(dir: &Path) {
+pub(crate) async fn disallowed_peer_hostname(dir: &Path) {
     let name = [("peer-cert-allowed-hostname", "other.example")];
     // The rejected member logs the alert after the other has logged the rejection.
     let expected = ["client certificate authentication failed", "remote error: tls: bad certificate"];

@@ -8,8 +8,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use api::pb::etcdserverpb::request_op::Request;
 use bytes::Bytes;
-use http2::client::Client;
-use http2::{Encoded, Metadata, Status};
+use http2::{Client, Encoded, Metadata, Status};
 use prost::Message;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
@@ -30,7 +29,7 @@ async fn client(member: &Member) -> Client {
     connect(&member.endpoint).await.expect("a connection")
 }
 
-pub fn put(key: &str, bytes: usize) -> pb::PutRequest {
+pub(crate) fn put(key: &str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: vec![b'v'; bytes].into(),
@@ -46,7 +45,7 @@ async fn try_call<A: Message + Default>(
     call(client, path, request).await
 }
 
-pub async fn startup(dir: &Path) {
+pub(crate) async fn startup(dir: &Path) {
     let spec = MemberSpec::new(dir).with(&[
         "--snapshot-catchup-entries=1000",
         "--max-snapshots=4",
@@ -57,7 +56,7 @@ pub async fn startup(dir: &Path) {
 }
 
 /// Passes invalid flags, which are rejected before the member starts.
-pub async fn invalid_flags(dir: &Path) {
+pub(crate) async fn invalid_flags(dir: &Path) {
     let metrics = format!("--listen-metrics-urls=https://127.0.0.1:{}", free_port());
     for (number, flag) in ["--v2-deprecation=not-yet", &metrics].into_iter().enumerate() {
         let output = Command::new(etcd_binary()).arg(flag).current_dir(dir).output().expect("etcd runs");
@@ -67,7 +66,7 @@ pub async fn invalid_flags(dir: &Path) {
 }
 
 /// Sends requests to a member whose warning thresholds make every request slow.
-pub async fn slow_requests(dir: &Path) {
+pub(crate) async fn slow_requests(dir: &Path) {
     let spec = MemberSpec::new(dir).with(&["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"]);
     let member = start_member(spec).await;
     let client = client(&member).await;
@@ -114,7 +113,7 @@ pub async fn slow_requests(dir: &Path) {
 }
 
 /// Slows the WAL and the database, so that a client times out.
-pub async fn slow_disk(dir: &Path) {
+pub(crate) async fn slow_disk(dir: &Path) {
     let mut spec = MemberSpec::new(dir).with(&["--warning-unary-request-duration=100ms"]);
     let failpoints = format!("127.0.0.1:{}", free_port());
     spec.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
@@ -133,13 +132,13 @@ pub async fn slow_disk(dir: &Path) {
     hash.expect("the database is written");
 }
 
-pub async fn quota_exceeded(dir: &Path) {
+pub(crate) async fn quota_exceeded(dir: &Path) {
     let member = start_member(MemberSpec::new(dir).with(&["--quota-backend-bytes=300000"])).await;
     let client = client(&member).await;
     while try_call::<pb::PutResponse>(&client, PUT, &put("k", 100_000)).await.is_ok() {}
 }
 
-pub async fn downgrade(dir: &Path) {
+pub(crate) async fn downgrade(dir: &Path) {
     let member = start_member(MemberSpec::new(dir)).await;
     let client = client(&member).await;
     let version = || http(&member.endpoint, "GET /version HTTP/1.1").unwrap_or_default();
@@ -156,7 +155,7 @@ pub async fn downgrade(dir: &Path) {
 }
 
 /// Sends plaintext to TLS listeners.
-pub async fn failed_handshakes(dir: &Path) {
+pub(crate) async fn failed_handshakes(dir: &Path) {
     let ca = TestCa::new();
     ca.issue_with_usages("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
     let mut spec = MemberSpec::new(dir);
@@ -184,7 +183,7 @@ pub async fn failed_handshakes(dir: &Path) {
 
 /// Starts the gateway and the gRPC proxy. Then starts a proxy whose certificate has a common name, which is rejected
 /// because every client would act as that user.
-pub async fn proxy(dir: &Path) {
+pub(crate) async fn proxy(dir: &Path) {
     let ca = TestCa::new();
     ca.issue("named", &["127.0.0.1"], ClientAuth, 1);
     let member = start_member(MemberSpec::new(dir)).await;

@@ -101,7 +101,7 @@ fn segments_grow_while_they_are_full_and_quick_and_memory_allows() {
 
 #[test]
 fn followers_rank_before_the_leader() {
-    let ranks = |leader| [3, 1, 2].map(|own| rank(own, leader, [3, 1, 2].into_iter()));
+    let ranks = |leader| [3, 1, 2].map(|own| uploader_rank(own, leader, [3, 1, 2].into_iter()));
     assert_eq!(ranks(1), [1, 2, 0]);
     assert_eq!(ranks(0), [2, 0, 1]);
 }

@@ -1,5 +1,4 @@
-use backup::Moment;
-use backup::object::{Link, Meta, Point, Relation, SnapshotObject};
+use backup::{Link, Meta, Moment, Point, Relation, SnapshotObject};
 
 use super::*;
 

@@ -24,7 +24,7 @@ fn an_uncommitted_removal_does_not_shrink_the_quorum() {
         (2, "new one-member cluster"),
     ] {
         let cluster = Cluster::new(voters, "a");
-        let remove = MemberChange::Remove(cluster.id_of(1)).to_entry(99);
+        let remove = MemberChange::Remove(cluster.id_of(1)).to_entry(99, None);
         cluster.append_with_commit(0, &[(EntryType::EntryConfChange, remove)], 0);
         assert_contains(&cluster.recover(&[0]).unwrap(), &[expected]);
     }
@@ -65,10 +65,8 @@ fn a_database_and_a_wal_of_different_clusters_are_refused_by_startup_too() {
     cluster.put(0, 2);
     fs::copy(other.database(0), cluster.database(0)).unwrap();
     assert_refused(cluster.recover(&[0]), &["belong to different clusters"]);
-    let config = lifecycle::bootstrap::Config::single("m0", cluster.dir(0), "", "");
-    let error = lifecycle::bootstrap::open(&disk(), &config, std::time::Duration::ZERO, 1)
-        .err()
-        .unwrap();
+    let config = lifecycle::Config::single("m0", cluster.dir(0), "", "");
+    let error = lifecycle::open(&disk(), &config, std::time::Duration::ZERO, 1).err().unwrap();
     assert!(error.to_string().contains("belong to different clusters"), "{error}");
 }
 
@@ -76,7 +74,7 @@ fn a_database_and_a_wal_of_different_clusters_are_refused_by_startup_too() {
 fn a_database_from_before_a_restore_does_not_win_by_its_index() {
     let cluster = Cluster::new(3, "a");
     cluster.put(0, 2);
-    let mut applier = lifecycle::bootstrap::offline::OfflineApplier::open(&disk(), &cluster.database(0)).unwrap();
+    let mut applier = lifecycle::OfflineApplier::open(&disk(), &cluster.database(0)).unwrap();
     let log = wal::read(&disk(), &cluster.dir(0).join("member/wal"), &walpb::Snapshot::default()).unwrap();
     log.entries[3..].iter().for_each(|entry| applier.apply(entry).unwrap());
     applier.commit().unwrap();
@@ -92,7 +90,7 @@ fn a_wal_that_is_cut_off_is_not_called_lossless() {
     let segment = cluster.dir(0).join("member/wal/0000000000000000-0000000000000000.wal");
     let bytes = fs::read(&segment).unwrap();
     fs::write(&segment, &bytes[..bytes.windows(5).position(|found| found == b"new 3").unwrap()]).unwrap();
-    let result = recover_with_options(&cluster, &cluster.dir(0), &[], &recover::Options::default());
+    let result = recover_with_options(&cluster, &cluster.dir(0), &[], &etcdutl::RecoverOptions::default());
     assert_refused(result, &["a recovery would keep nothing more", "Possible data loss"]);
 }
 
@@ -100,9 +98,9 @@ fn a_wal_that_is_cut_off_is_not_called_lossless() {
 fn a_database_that_is_ahead_of_every_wal_gets_a_warning() {
     let cluster = Cluster::new(3, "token");
     cluster.put(0, 5);
-    let dry_run = recover::Options {
+    let dry_run = etcdutl::RecoverOptions {
         is_dry_run: true,
-        ..recover::Options::default()
+        ..etcdutl::RecoverOptions::default()
     };
     let warns = || {
         recover_with_options(&cluster, &cluster.dir(0), &[], &dry_run)
@@ -212,7 +210,10 @@ fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
         output_dir: None,
         bump_revision: 2000,
     };
-    assert_refused(recover(&disk(), &other_bump, log::line), &["do not reproduce"]);
+    assert_refused(
+        recover(&disk(), &other_bump, &etcdutl::RecoverOptions::default(), etcdutl::log_line),
+        &["do not reproduce"],
+    );
 
     let unrelated = Cluster::new(1, "b");
     let dirs = vec![cluster.dir(5), unrelated.dir(0), cluster.dir(1), cluster.dir(0)];

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use member::cluster::Member;
+use member::Member;
 use world::DynDisk;
 
 use super::Overview;
@@ -85,7 +85,7 @@ pub(crate) fn without_data(own: &Member) -> String {
 
 impl Overview {
     /// `backup` is the URL of `--backup-to`, without credentials.
-    pub fn next_step(&self, disk: &DynDisk, error: &OpenError, backup: Option<&str>) -> String {
+    pub(crate) fn next_step(&self, disk: &DynDisk, error: &OpenError, backup: Option<&str>) -> String {
         let mut text = self.way_back(disk, backup);
         if error.contradicts_checksums() {
             text += &format!(

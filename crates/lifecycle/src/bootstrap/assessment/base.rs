@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use backend::checksums::testimony::{confirms, excess_revisions, lacks_revisions, last_consistent_index};
-use backend::{Options, previous_commit};
-use member::cluster::State;
+use backend::{Options, confirms, excess_revisions, lacks_revisions, last_consistent_index, previous_commit};
+use member::State;
 use world::DynDisk;
 
 use super::log::EntryId;

@@ -5,11 +5,9 @@ use std::path::Path;
 
 use api::pb::raftpb::{ConfChange, Entry, EntryType};
 use api::{ClusterId, MemberId};
-use member::cluster::{Member, MemberChange, State};
-use member::request::{self, Request};
+use member::{Member, MemberChange, Request, State};
 use prost::Message;
-use wal::WalError;
-use wal::salvage::{Found, salvage};
+use wal::{Found, WalError, salvage};
 use world::DynDisk;
 
 use crate::bootstrap::restore::FIRST_TERM;
@@ -122,7 +120,7 @@ fn described_member(entry: &Entry) -> Option<Member> {
 }
 
 fn request_of(entry: &Entry) -> Option<Request> {
-    Some(request::decode(entry.data.clone()?).ok()?.request)
+    Some(member::decode_request(entry.data.clone()?).ok()?.request)
 }
 
 /// The readable part of a WAL. The default stands for a missing one.

@@ -15,7 +15,7 @@ mod plan;
 pub(super) mod start;
 
 use api::MemberId;
-use member::cluster::{Member, State};
+use member::{Member, State};
 use wal::{snap, v2store};
 use world::DynDisk;
 
@@ -26,9 +26,10 @@ use crate::repair::Evidence;
 pub use advice::{accept_command, shell_word, unused_path};
 pub(crate) use advice::{quarantine_advice, without_data};
 pub use base::{Base, Source};
-pub use log::{Digest, EntryId, Log, Run};
+pub use log::Run;
+pub(crate) use log::{Digest, EntryId, Log};
+pub use plan::Plan;
 pub(super) use plan::copy_readable;
-pub use plan::{Leg, Plan};
 pub use start::rollback_warning;
 
 /// What is known about a directory without a scan of its database.
@@ -49,7 +50,7 @@ pub struct Overview {
 impl Overview {
     /// # Errors
     /// A failure that is no damage, such as a lack of permission.
-    pub fn read(disk: &DynDisk, config: &Config) -> Result<Overview, OpenError> {
+    pub(crate) fn read(disk: &DynDisk, config: &Config) -> Result<Overview, OpenError> {
         let stored = match Database::open(disk, &config.db_path(), base::read_only()) {
             Err(error @ OpenError::DatabaseLocked(_)) => return Err(error),
             opened => opened.ok().map(|it| (it.backend.consistent_index().0, it.state)),
@@ -68,7 +69,7 @@ impl Overview {
             log,
             members,
             has_recent_members,
-            is_superseded: lineage::Files::new(disk, &config.member_dir())
+            is_superseded: lineage::LineageFiles::new(disk, &config.member_dir())
                 .is_superseded()
                 .map_err(config.disk_error())?,
         })
@@ -90,7 +91,7 @@ impl Overview {
     }
 
     /// Whether both the data and the flags say that there is no other member.
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         let lists_others = self.config.initial_cluster.iter().any(|(name, _)| *name != self.config.name);
         let is_own = |id: &u64| self.member().is_none_or(|own| own.0 == *id);
         let members = &self.members.members;
@@ -111,7 +112,7 @@ fn members_in_snap_file(disk: &DynDisk, config: &Config) -> Option<(u64, State)>
 
 /// The highest index that the database has had, according to the files beside it.
 fn applied_by_side_files(disk: &DynDisk, config: &Config) -> Result<u64, OpenError> {
-    let checksums = backend::checksums::testimony::last_consistent_index(disk, &config.member_dir().join("checksums"));
+    let checksums = backend::last_consistent_index(disk, &config.member_dir().join("checksums"));
     Ok(start::applied_by_snap_file(disk, config)?.max(checksums.unwrap_or(0)))
 }
 

@@ -6,10 +6,9 @@
 use std::path::Path;
 
 use api::pb::raftpb::Entry;
-use member::cluster::State;
-use wal::salvage::{Found, salvage};
-use world::disk::is_io_error;
-use world::{DiskFile, DynDisk, OpenMode};
+use member::State;
+use wal::{Found, salvage};
+use world::{DiskFile, DynDisk, OpenMode, is_io_error};
 
 use super::base::{is_confirmed, read_only, revision_offset};
 use super::{Assessment, Base, Digest, EntryId, Run, Source};

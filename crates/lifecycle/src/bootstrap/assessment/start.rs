@@ -1,8 +1,7 @@
 //! Whether a member can start on its files as they are. Startup runs this first, and keeps the files that it has opened.
 
 use backend::Options;
-use member::cluster::State;
-use member::database::DatabaseFile;
+use member::{DatabaseFile, State};
 use world::DynDisk;
 
 use super::base::{PREDATES_RESTORE, predates_restore};

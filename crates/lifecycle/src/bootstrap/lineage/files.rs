@@ -30,14 +30,14 @@ struct Superseded {
 
 /// The files of one member that concern a succession.
 #[derive(Clone)]
-pub struct Files {
+pub struct LineageFiles {
     disk: DynDisk,
     member_dir: PathBuf,
 }
 
-impl Files {
-    pub fn new(disk: &DynDisk, member_dir: &Path) -> Files {
-        Files {
+impl LineageFiles {
+    pub fn new(disk: &DynDisk, member_dir: &Path) -> LineageFiles {
+        LineageFiles {
             disk: disk.clone(),
             member_dir: member_dir.to_owned(),
         }
@@ -111,7 +111,7 @@ impl Files {
         self.write(REFUSED, &[])
     }
 
-    /// Allows another attempt after [`Files::record_refused`].
+    /// Allows another attempt after [`LineageFiles::record_refused`].
     pub fn retry_command(&self) -> String {
         self.removal_command(REFUSED)
     }

@@ -4,12 +4,12 @@
 mod files;
 
 use api::{ClusterId, MemberId};
-use member::cluster::{Member, State};
+use member::{Member, State};
 use serde::{Deserialize, Serialize};
 
 use super::ExistingCluster;
 
-pub use files::Files;
+pub use files::LineageFiles;
 
 const VERSION: u32 = 1;
 const MAX_PREDECESSORS: usize = 16;

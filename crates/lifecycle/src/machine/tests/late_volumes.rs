@@ -125,7 +125,7 @@ fn an_unconfirmed_member_discards_no_wal_that_has_followed_a_leader() {
     let (disk, config) = (SimDisk::new().dyn_disk(), on_disk("a"));
     drop(bootstrap::open(&disk, &config, Duration::ZERO, 1).unwrap());
     disk.remove_dir_all(&config.wal_dir()).unwrap();
-    let mut mounted = Wal::create(&disk, &config.wal_dir(), b"metadata").unwrap();
+    let mut mounted = Wal::create(&disk, &config.wal_dir(), b"metadata", wal::Options::default()).unwrap();
     let entries = [raftpb::Entry {
         index: Some(1),
         term: Some(2),

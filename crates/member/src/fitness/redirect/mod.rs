@@ -314,12 +314,6 @@ impl Redirector {
         self.expected.remove_entry(&previous)
     }
 
-    /// Decides on a new call. Nothing of it may have been proposed.
-    pub fn call(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
-        self.recognize(now, connection, call);
-        self.reconsider(now, connection, call)
-    }
-
     /// Notes whether a new call is the retry of a refused one.
     pub fn recognize(&mut self, now: Duration, connection: Connection, call: Call) {
         self.forget_refusals(now);

@@ -39,6 +39,14 @@ fn checking(verdict: Verdict) -> Redirector {
     redirector
 }
 
+impl Redirector {
+    /// Decides on a new call. Nothing of it may have been proposed.
+    fn call(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
+        self.recognize(now, connection, call);
+        self.reconsider(now, connection, call)
+    }
+}
+
 #[test]
 fn a_client_whose_call_returns_stays() {
     for verdict in [STALLED, DAMAGED] {

@@ -140,8 +140,7 @@ impl TestCluster {
                 self.members[at].progress.set_applied(last, term, 0, last);
                 let (changes, requests): (Vec<_>, Vec<_>) =
                     entries.into_iter().partition(|entry| entry.kind == EntryKind::ConfChange);
-                let change =
-                    |entry: Committed| raft::conf_change::to_v2(&raftpb::ConfChange::decode(entry.data).unwrap());
+                let change = |entry: Committed| raft::to_v2(&raftpb::ConfChange::decode(entry.data).unwrap());
                 self.applied[at].extend(requests.into_iter().map(|entry| entry.data).filter(|data| !data.is_empty()));
                 inputs.push_back((at, Input::Applied(last, changes.into_iter().map(change).collect())));
             }

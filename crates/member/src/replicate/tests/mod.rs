@@ -38,7 +38,7 @@ fn start(entries: Vec<raftpb::Entry>, term: u64, commit: u64) -> Start {
         catch_up_bytes: 1 << 20,
         ids: Arc::new(RequestIds::new(MemberId(SELF), 0)),
         seed: 1,
-        logger: Arc::new(raft::logger::Silent),
+        logger: Arc::new(raft::Silent),
     }
 }
 

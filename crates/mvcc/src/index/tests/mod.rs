@@ -8,6 +8,33 @@ use proptest::prelude::*;
 
 use super::*;
 
+impl KeyIndex {
+    fn put_empty(&self, key: &[u8], revision: Revision, leased: bool) -> PutOutcome {
+        self.put(key, revision, leased, 0).0
+    }
+
+    fn restore_empty(&self, entries: &mut dyn Iterator<Item = (&[u8], Revision, Stored)>) {
+        self.restore(entries.map(|(key, revision, stored)| (key, revision, stored, 0)), |_, _| {});
+    }
+
+    /// Runs a compaction to completion, releasing the lock between slices.
+    fn compact(&self, revision: i64) -> KeepSet {
+        let mut compaction = self.start_compaction(revision);
+        while !self.compact_step(&mut compaction, SLICE_KEYS) {}
+        compaction.into_kept()
+    }
+
+    /// Whether both indexes have the same keys and histories. For tests and checks: neither may change during the call.
+    fn equal(&self, other: &KeyIndex) -> bool {
+        let mut same = self.len() == other.len();
+        self.walk_keys(ALL, None, &mut |key, versions| {
+            same = same && other.state.read().tree.get(key).is_some_and(|others| versions.equal(others));
+            same
+        });
+        same
+    }
+}
+
 /// etcd's keyIndex: generations of revisions, the last one possibly empty.
 #[derive(Clone, Debug, Default)]
 struct ModelKey {
@@ -180,6 +207,7 @@ fn pick(compacted: i64, newest: i64, choice: u8) -> i64 {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
+
     #[test]
     fn index_matches_the_model(acts in proptest::collection::vec(act(), 1..120)) {
         let (index, mut model) = (KeyIndex::new(), Model::default());
@@ -192,7 +220,7 @@ proptest! {
                         let revision = Revision::new(main, sub as i64);
                         let before = model.keys.get(&key).and_then(|m| m.get(main)).map(|k| k.modified);
                         if put {
-                            let entered = index.put(&key, revision, leased(revision));
+                            let entered = index.put_empty(&key, revision, leased(revision));
                             model.keys.entry(key.clone()).or_default().put(revision);
                             let now = model.keys[&key].get(main).unwrap();
                             prop_assert_eq!(entered,
@@ -268,7 +296,7 @@ fn restored(model: &Model) -> KeyIndex {
         }
     }
     let index = KeyIndex::new();
-    index.restore(&mut entries.iter().map(|(revision, (key, stored))| (key.as_slice(), *revision, *stored)));
+    index.restore_empty(&mut entries.iter().map(|(revision, (key, stored))| (key.as_slice(), *revision, *stored)));
     index
 }
 
@@ -289,7 +317,7 @@ fn multi_level_tree_keeps_its_invariants() {
         if next_random(&mut seed).is_multiple_of(3) {
             assert_eq!(index.tombstone(&key, Revision::new(main, 0)).is_ok(), live.remove(&key).is_some());
         } else {
-            index.put(&key, Revision::new(main, 0), false);
+            index.put_empty(&key, Revision::new(main, 0), false);
             live.insert(key, main);
         }
     }
@@ -341,7 +369,7 @@ fn multi_level_tree_keeps_its_invariants() {
 fn counts_are_correct_after_ascending_inserts() {
     let index = KeyIndex::new();
     for n in 0..20_000 {
-        index.put(format!("key-{n:08}").as_bytes(), Revision::new(n + 2, 0), false);
+        index.put_empty(format!("key-{n:08}").as_bytes(), Revision::new(n + 2, 0), false);
     }
     index.state.read().tree.check();
     assert_eq!(index.count(KeyRange::of(b"key-00001", b"key-00002"), 20_001), 1000);
@@ -354,7 +382,7 @@ fn counts_are_correct_after_ascending_inserts() {
 fn range_ends_follow_etcd_conventions() {
     let index = KeyIndex::new();
     for (n, key) in [&b"\0"[..], b"a", b"a\0", b"b", b"\xff", b"\xff\xff"].into_iter().enumerate() {
-        index.put(key, Revision::new(n as i64 + 2, 0), false);
+        index.put_empty(key, Revision::new(n as i64 + 2, 0), false);
     }
     let keys = |from: &[u8], end: &[u8]| {
         collect(&index, KeyRange::of(from, end), 100, 0)
@@ -389,7 +417,7 @@ fn restore_accepts_edge_case_records() {
         (b"gone", Revision::new(5, 0), Stored::Tombstone),
         (b"kept", Revision::new(9, 2), put(6, 5_000_000_000)),
     ];
-    index.restore(&mut entries.into_iter());
+    index.restore_empty(&mut entries.into_iter());
     assert_eq!(
         index.get(b"kept", 9),
         Some(KeyRevision {
@@ -401,7 +429,7 @@ fn restore_accepts_edge_case_records() {
     );
     assert_eq!(index.get(b"gone", 9), None);
     assert_eq!((index.len(), index.live_len()), (3, 2));
-    let entered = index.put(b"kept", Revision::new(10, 0), false);
+    let entered = index.put_empty(b"kept", Revision::new(10, 0), false);
     assert_eq!(
         entered,
         PutOutcome {
@@ -410,6 +438,6 @@ fn restore_accepts_edge_case_records() {
             previous: Some(Revision::new(9, 2))
         }
     );
-    assert_eq!(index.put(b"gone", Revision::new(11, 0), false).version, 1);
+    assert_eq!(index.put_empty(b"gone", Revision::new(11, 0), false).version, 1);
     assert_eq!(index.since(b"gone", 4), [Revision::new(4, 0), Revision::new(11, 0)]);
 }

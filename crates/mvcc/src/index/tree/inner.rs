@@ -4,18 +4,18 @@ use super::{Child, Fixup, Inner, MAX_MERGED_WIDTH, MAX_WIDTH, Node, UpdateFn};
 
 impl Inner {
     /// The index of the child whose key range contains `key`.
-    pub fn child_of(&self, key: &[u8]) -> usize {
+    pub(crate) fn child_of(&self, key: &[u8]) -> usize {
         match self.separators.search(key) {
             Ok(at) => at + 1,
             Err(at) => at,
         }
     }
 
-    pub fn begins_at_or_above(&self, child: usize, end: &[u8]) -> bool {
+    pub(crate) fn begins_at_or_above(&self, child: usize, end: &[u8]) -> bool {
         child > self.separators.search(end).unwrap_or_else(|at| at)
     }
 
-    pub fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
+    pub(crate) fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
         let at = self.child_of(key);
         let mut fixup = self.children[at].modify(key, update);
         if let Some((separator, right)) = fixup.split.take() {
@@ -43,7 +43,7 @@ impl Inner {
     }
 
     /// Removes empty children and merges small neighbors, after `first..end` were compacted.
-    pub fn rebalance(&mut self, first: usize, end: usize) {
+    pub(crate) fn rebalance(&mut self, first: usize, end: usize) {
         for at in (first..end).rev() {
             if self.children[at].node.width() == 0 {
                 self.children.remove(at);

@@ -20,6 +20,7 @@ use api::pb::mvccpb::{Event as EventPb, KeyValue};
 use bytes::Bytes;
 use prost::Message;
 
+use super::hub::WatchMetrics;
 use super::*;
 
 /// The part of a store that watch needs.

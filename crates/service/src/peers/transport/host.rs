@@ -9,15 +9,12 @@ use std::time::{Duration, Instant};
 use api::MemberId;
 use api::pb::raftpb::Message;
 use bytes::Bytes;
-use member::database::DatabaseFile;
-use member::replicate::Input;
-use member::snapshot::{Incoming, write_part};
+use member::{DatabaseFile, Incoming, Input, write_part};
 use parking_lot::Mutex;
 use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, StreamVerdict};
 use telemetry::log;
 use tokio::sync::{Notify, mpsc};
-use world::DynDisk;
-use world::os::kill_timer::KillTimer;
+use world::{DynDisk, KillTimer};
 
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
@@ -26,7 +23,7 @@ use crate::queues::Batch;
 use crate::threads::{RaftCommand, step_and_apply_inline};
 
 /// The transport's access to the member.
-pub struct MemberHost {
+pub(crate) struct MemberHost {
     pub node: Arc<Node>,
     pub disk: DynDisk,
     pub snap_dir: PathBuf,

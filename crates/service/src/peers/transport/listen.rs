@@ -7,8 +7,7 @@ use bytes::Bytes;
 use compat::url::Url;
 use gateway::Body;
 use http::{Request, Response, StatusCode};
-use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener};
-use net::tls::ServerTls;
+use net::{Admission, ConnectionLimiter, Incoming, Listener, ServerTls};
 use peer::{BoxFuture, RequestBody, Transport};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::watch;
@@ -22,7 +21,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handlers and TLS settings of a peer listener.
 #[derive(Clone)]
-pub struct PeerListenerConfig {
+pub(crate) struct PeerListenerConfig {
     pub transport: Transport,
     pub endpoints: Arc<PeerEndpoints>,
     pub admission: Admission,
@@ -30,7 +29,7 @@ pub struct PeerListenerConfig {
 
 impl PeerListenerConfig {
     /// `verify_client_san` is false with `--peer-skip-client-san-verification`.
-    pub fn new(
+    pub(crate) fn new(
         transport: Transport,
         endpoints: Arc<PeerEndpoints>,
         tls: Option<Arc<ServerTls>>,
@@ -52,7 +51,7 @@ impl PeerListenerConfig {
 }
 
 /// Accepts connections until `stop`, and serves them on `runtime`.
-pub async fn listen(
+pub(crate) async fn listen(
     mut config: PeerListenerConfig,
     url: Url,
     listener: Listener,
@@ -63,7 +62,7 @@ pub async fn listen(
     log::info("serving peer traffic", &[field("address", url.address())]);
     config.admission.tls = config.admission.tls.filter(|_| url.is_secure());
     let spawn_connection = |accepted| drop(runtime.spawn(config.clone().serve(accepted, stop.clone())));
-    accept::accept(listener, limiter, stop.clone(), spawn_connection).await;
+    net::accept(listener, limiter, stop.clone(), spawn_connection).await;
 }
 
 impl PeerListenerConfig {

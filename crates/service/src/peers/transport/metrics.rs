@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::MemberId;
-use member::replicate::Input;
+use member::Input;
 use parking_lot::RwLock;
 use recorder::EventKind;
 use telemetry::metrics::{Counter, Histogram};
@@ -28,7 +28,7 @@ pub(super) struct TransportMetrics {
 }
 
 impl TransportMetrics {
-    pub fn new(node: Arc<Node>, advance_election_ticks: bool) -> TransportMetrics {
+    pub(crate) fn new(node: Arc<Node>, advance_election_ticks: bool) -> TransportMetrics {
         TransportMetrics {
             node,
             advance_election_ticks,

@@ -14,16 +14,16 @@ use std::sync::Arc;
 
 use compat::url;
 use config::Config;
+use net::Dialler;
 use peer::{BoxFuture, Connect, Io, PeerUrl, Timing, Transport};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::peers::Dialler;
 
 pub(crate) use host::Inbound;
-pub use host::MemberHost;
-pub use listen::{PeerListenerConfig, listen};
+pub(crate) use host::MemberHost;
+pub(crate) use listen::{PeerListenerConfig, listen};
 
 /// Dials peers with this member's certificates.
 struct Connector(Arc<Dialler>);
@@ -34,14 +34,14 @@ impl Connect for Connector {
             let url = url::parse(&to.to_string()).map_err(io::Error::other)?;
             // The transport logs this error, so it gets the TLS wording that operators know from etcd.
             let stream = self.0.dial(&url).await;
-            let stream = stream.map_err(|error| io::Error::new(error.kind(), net::tls::reason(&error)))?;
+            let stream = stream.map_err(|error| io::Error::new(error.kind(), net::failure_reason(&error)))?;
             Ok(Box::new(stream) as Box<dyn Io>)
         })
     }
 }
 
 /// A member's Raft transport, with the thread that runs all its connections. Dropping it stops both.
-pub struct PeerTransport {
+pub(crate) struct PeerTransport {
     node: Arc<Node>,
     raft: Transport,
     runtime: Handle,
@@ -53,11 +53,11 @@ impl PeerTransport {
     ///
     /// # Errors
     /// The thread cannot start, or the member's URLs cannot be sent to peers.
-    pub fn start(host: MemberHost, config: &Config, incarnation: u64) -> io::Result<PeerTransport> {
+    pub(crate) fn start(host: MemberHost, config: &Config, incarnation: u64) -> io::Result<PeerTransport> {
         let thread_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let runtime = thread_runtime.handle().clone();
         let (_stop, stopped) = oneshot::channel::<()>();
-        ::host::threads::spawn("peers", move || {
+        ::host::spawn_thread("peers", move || {
             world::cold::mark_event_loop();
             drop(thread_runtime.block_on(stopped));
         })?;
@@ -94,11 +94,11 @@ impl PeerTransport {
         })
     }
 
-    pub fn raft(&self) -> &Transport {
+    pub(crate) fn raft(&self) -> &Transport {
         &self.raft
     }
 
-    pub fn runtime(&self) -> &Handle {
+    pub(crate) fn runtime(&self) -> &Handle {
         &self.runtime
     }
 }

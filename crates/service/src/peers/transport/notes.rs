@@ -5,8 +5,7 @@ use std::sync::Arc;
 use api::MemberId;
 use bytes::{Buf, Bytes};
 use gateway::Body;
-use member::fitness::Report;
-use member::replicate::Input;
+use member::{Input, Report};
 use peer::RECEIVE_QUEUE;
 use prost::Message;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use backend::ReclaimReads;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use member::maintenance::budget::{MIN_CHARGE, Urgency};
+use member::{MIN_CHARGE, Urgency};
 
 use crate::node::Node;
 use crate::queues::spawn;

@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use api::MemberId;
 use api::pb::raftpb::Message;
-use member::maintenance::budget::Urgency;
-use member::replicate::Input;
-use member::snapshot::{Outgoing, SendError, parts};
+use member::{Input, Outgoing, SendError, Urgency};
 use telemetry::log::{self, field};
 
 use crate::node::{DatabaseCopy, Node};
@@ -57,8 +55,8 @@ fn begin(
     node.raft().send(RaftCommand::Input(Input::SnapshotTaken(outgoing.image_size())));
     let copy = DatabaseCopy::new(node, outgoing.view(), Urgency::Hurried);
     let digest = copy.prepare_blocking().map_err(|status| status.message)?;
-    let free = copy.run_blocking(|image| image.long_free_runs(parts::PART_BYTES));
-    let places = parts::places(copy.size(), &free.map_err(|status| status.message)?);
+    let free = copy.run_blocking(|image| image.long_free_runs(member::PART_BYTES));
+    let places = member::part_places(copy.size(), &free.map_err(|status| status.message)?);
     let transport = node.transport().ok_or("the peer transport has not started yet")?;
     (message.snapshot, message.context) = (Some(outgoing.snapshot().clone()), Some(Outgoing::context(digest)));
     let (writer, image) = peer::image(copy.size());
@@ -67,7 +65,7 @@ fn begin(
         let place = &places[number];
         let mut bytes = vec![0; (place.end - place.start) as usize];
         source.read_blocking(place.start, &mut bytes)?;
-        source.charge(|| parts::encode(place.start, &bytes))
+        source.charge(|| member::encode_part(place.start, &bytes))
     });
     transport.send_snapshot(message, image);
     Ok((copy, writer))

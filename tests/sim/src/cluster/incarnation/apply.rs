@@ -9,11 +9,8 @@ use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest};
 use api::pb::mvccpb;
 use api::{RaftIndex, Term};
 use bytes::Bytes;
-use member::apply::Response;
-use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
-use member::replicate::{Committed, EntryKind, Input};
-use mvcc::Store;
-use mvcc::watch::{Polled, WatchStream};
+use member::{ApplyCommand, ApplyEffect, ApplyStage, Committed, EntryKind, Input, Response};
+use mvcc::{Polled, Store, WatchStream};
 use prost::Message;
 
 use super::super::injected::{self, InjectedBug};
@@ -31,7 +28,7 @@ pub(super) struct ApplyActor {
 }
 
 impl ApplyActor {
-    pub fn new(store: &Store) -> ApplyActor {
+    pub(crate) fn new(store: &Store) -> ApplyActor {
         ApplyActor {
             queue: VecDeque::new(),
             is_busy: false,
@@ -39,7 +36,7 @@ impl ApplyActor {
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.queue.iter().all(|command| matches!(command, ApplyCommand::Duty))
     }
 }
@@ -64,8 +61,8 @@ fn revoked_lease(entry: &Committed) -> Option<i64> {
     if entry.kind != EntryKind::Normal || entry.data.is_empty() {
         return None;
     }
-    match member::request::decode(entry.data.clone()).ok()?.request {
-        member::request::Request::LeaseRevoke(revoke) => Some(revoke.id),
+    match member::decode_request(entry.data.clone()).ok()?.request {
+        member::Request::LeaseRevoke(revoke) => Some(revoke.id),
         _ => None,
     }
 }
@@ -84,7 +81,7 @@ impl Incarnation {
             out.committed.extend(entries.iter().map(summarize));
             out.requests
                 .extend(entries.iter().filter(|entry| entry.kind == EntryKind::Normal).filter_map(|entry| {
-                    let id = member::request::decode(entry.data.clone()).ok()?.id;
+                    let id = member::decode_request(entry.data.clone()).ok()?.id;
                     (id != 0).then_some((id, entry.index.0, entry.term.0))
                 }));
             if let Some(entry) = entries.iter().find(|entry| !is_canonical(entry)) {

@@ -5,9 +5,7 @@ use std::collections::VecDeque;
 
 use api::MemberId;
 use api::pb::raftpb;
-use member::maintenance::commits::CommitPacer;
-use member::replicate::Input;
-use member::snapshot::{DiskSnapshot, Outgoing};
+use member::{CommitPacer, DiskSnapshot, Input, Outgoing};
 
 use super::super::injected::{self, InjectedBug};
 use super::{Image, Incarnation, Output, Stop, stop};
@@ -29,23 +27,23 @@ pub(super) struct CommitActor {
 }
 
 impl CommitActor {
-    pub fn save(&mut self, snapshot: DiskSnapshot) {
+    pub(crate) fn save(&mut self, snapshot: DiskSnapshot) {
         self.to_save.push_back(snapshot);
     }
 
-    pub fn send_snapshot(&mut self, message: raftpb::Message) {
+    pub(crate) fn send_snapshot(&mut self, message: raftpb::Message) {
         self.to_send.push_back(message);
     }
 }
 
 impl Incarnation {
     /// Starts a defragmentation, which advances by one step per commit.
-    pub fn defragment(&mut self) {
+    pub(crate) fn defragment(&mut self) {
         self.commit.is_defragmenting = true;
     }
 
     /// Returns the image that `etcdctl snapshot save` writes, without the trailing hash, and its revision.
-    pub fn save_snapshot(&mut self) -> Result<(Vec<u8>, i64), Stop> {
+    pub(crate) fn save_snapshot(&mut self) -> Result<(Vec<u8>, i64), Stop> {
         self.parts.committer.commit().map_err(stop)?;
         let mut bytes = Vec::new();
         let view = self.parts.backend.view().committed();
@@ -92,7 +90,7 @@ impl Incarnation {
         message.snapshot = Some(outgoing.snapshot().clone());
         let mut bytes = vec![0; outgoing.image_size() as usize];
         if self.injected.is_none() {
-            let mut image = backend::checksums::VerifiedImage::new(outgoing.view()).map_err(stop)?;
+            let mut image = backend::VerifiedImage::new(outgoing.view()).map_err(stop)?;
             message.context = loop {
                 if let Some(digest) = image.prepare(0).map_err(stop)? {
                     break Some(Outgoing::context(digest));

@@ -12,11 +12,11 @@ pub(super) struct CompactActor {
 }
 
 impl CompactActor {
-    pub fn add(&mut self, job: Option<CompactJob>) {
+    pub(crate) fn add(&mut self, job: Option<CompactJob>) {
         self.next = job.or(self.next.take());
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.current.is_none() && self.next.is_none()
     }
 }

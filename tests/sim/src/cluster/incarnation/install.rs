@@ -7,16 +7,15 @@ use std::sync::Arc;
 use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse};
 use bytes::Bytes;
-use member::driver::ApplyCommand;
-use mvcc::Store;
-use mvcc::watch::WatchStream;
+use member::ApplyCommand;
+use mvcc::{Store, WatchStream};
 
 use super::super::injected::InjectedBug;
 use super::super::watchers::drain_responses;
 use super::{Incarnation, Output, Stop};
 
 /// The responses to a read and a watch of all keys that both started at one step of an installation.
-pub struct InstallObservation {
+pub(crate) struct InstallObservation {
     pub range: RangeResponse,
     pub watch: WatchCreateRequest,
     pub responses: Vec<WatchResponse>,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::LeaseCheckpointRequest;
 use api::{LeaseId, MemberId, Term};
-use member::lease_call::{Event, LeaseCall, Outcome, Query, Step, renew_in_batch};
-use member::propose::Body;
-use member::replicate::{Input, Proposal, ReadContext, Witness};
+use member::{
+    Body, Input, LeaseCall, LeaseEvent, LeaseOutcome, LeaseQuery, LeaseStep, Proposal, ReadContext, Witness,
+    renew_in_batch,
+};
 use prost::Message;
 
 use super::super::SECOND;
@@ -19,13 +20,13 @@ const STEP_TIMEOUT: u64 = 2 * SECOND;
 
 /// A lease request that a follower forwards to the leader.
 #[derive(Clone, Copy, Debug)]
-pub struct Forward {
+pub(crate) struct Forward {
     pub from: MemberId,
     pub term: Term,
     /// The forwarding member's incarnation number, and the token of its waiting call.
     pub token: (u64, u64),
     pub lease: LeaseId,
-    pub query: Query,
+    pub query: LeaseQuery,
 }
 
 #[derive(Clone, Copy)]
@@ -51,7 +52,7 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    pub fn new(elected: Duration) -> Leadership {
+    pub(crate) fn new(elected: Duration) -> Leadership {
         Leadership {
             elected,
             ..Leadership::default()
@@ -86,8 +87,8 @@ impl Incarnation {
     /// Checks that no lease expires before its client has had time to renew it with this leader.
     pub(super) fn check_expiries(&self, proposals: &[Proposal], out: &mut Output) {
         let is_expiry = |proposal: &Proposal| {
-            let request = member::request::decode(proposal.data.clone()).map(|entry| entry.request);
-            matches!(request, Ok(member::request::Request::LeaseRevoke(_)))
+            let request = member::decode_request(proposal.data.clone()).map(|entry| entry.request);
+            matches!(request, Ok(member::Request::LeaseRevoke(_)))
         };
         let is_early = self
             .leadership
@@ -136,7 +137,7 @@ impl Incarnation {
         &mut self,
         id: u64,
         lease: LeaseId,
-        query: Query,
+        query: LeaseQuery,
         out: &mut Output,
     ) -> Result<(), Stop> {
         let active = ActiveCall {
@@ -144,7 +145,7 @@ impl Incarnation {
             caller: Caller::Client(id),
             is_batched: false,
         };
-        self.step_lease_call(active, Event::Continue, out)
+        self.step_lease_call(active, LeaseEvent::Continue, out)
     }
 
     pub(super) fn serve_forwarded(&mut self, forward: Forward, out: &mut Output) -> Result<(), Stop> {
@@ -152,25 +153,33 @@ impl Incarnation {
         let active = ActiveCall {
             call: LeaseCall::forwarded(lease, query, self.now + self.gate.request_timeout, self.member),
             caller: Caller::Member(forward),
-            is_batched: query == Query::Renew && forward.token.1.is_multiple_of(2),
+            is_batched: query == LeaseQuery::Renew && forward.token.1.is_multiple_of(2),
         };
-        let step = if query == Query::Renew { Step::Confirm } else { Step::ReadIndex };
+        let step = if query == LeaseQuery::Renew {
+            LeaseStep::Confirm
+        } else {
+            LeaseStep::ReadIndex
+        };
         self.run_lease_step(active, step, out)
     }
 
     /// Resumes the call that waits with `token`. Each step has a new token, so late results of earlier steps are
     /// ignored.
-    pub(super) fn resume_lease_call(&mut self, token: u64, event: Event, out: &mut Output) -> Result<(), Stop> {
+    pub(super) fn resume_lease_call(&mut self, token: u64, event: LeaseEvent, out: &mut Output) -> Result<(), Stop> {
         let Some(mut active) = self.lease_calls.remove(&token) else {
             return Ok(());
         };
-        if std::mem::take(&mut active.is_batched) && event == Event::Continue {
+        if std::mem::take(&mut active.is_batched) && event == LeaseEvent::Continue {
             let outcome = renew_in_batch(&self.handles, active.call.id(), self.now);
-            return self.run_lease_step(active, outcome.map_or(Step::Confirm, |done| Step::Done(Ok(done))), out);
+            return self.run_lease_step(
+                active,
+                outcome.map_or(LeaseStep::Confirm, |done| LeaseStep::Done(Ok(done))),
+                out,
+            );
         }
         match event {
-            Event::Failed if self.injected == Some(InjectedBug::ForwardFailureIsNotFound) => {
-                self.step_lease_call(active, Event::Answered(Outcome::NotFound), out)
+            LeaseEvent::Failed if self.injected == Some(InjectedBug::ForwardFailureIsNotFound) => {
+                self.step_lease_call(active, LeaseEvent::Answered(LeaseOutcome::NotFound), out)
             }
             event => self.step_lease_call(active, event, out),
         }
@@ -179,12 +188,12 @@ impl Incarnation {
     pub(super) fn fail_calls_of_other_leaders(&mut self, leader: MemberId, out: &mut Output) {
         for (token, active) in &self.lease_calls {
             if active.call.leader().is_some_and(|target| target != leader) {
-                out.work.push((Work::Lease(*token, Event::Failed), Actor::Other(0)));
+                out.work.push((Work::Lease(*token, LeaseEvent::Failed), Actor::Other(0)));
             }
         }
     }
 
-    fn step_lease_call(&mut self, mut active: ActiveCall, event: Event, out: &mut Output) -> Result<(), Stop> {
+    fn step_lease_call(&mut self, mut active: ActiveCall, event: LeaseEvent, out: &mut Output) -> Result<(), Stop> {
         let lease = self.handles.lessor.lookup(active.call.id(), self.now, false);
         if self.now >= active.call.deadline()
             && active.call.leader() == Some(self.member)
@@ -193,29 +202,31 @@ impl Incarnation {
             out.reached.push("a renewal of an expired lease timed out");
         }
         let mut step = active.call.step(self.now, &self.handles, event);
-        if matches!(step, Step::ResetCheckpoint(_)) && self.injected == Some(InjectedBug::CheckpointKept) {
+        if matches!(step, LeaseStep::ResetCheckpoint(_)) && self.injected == Some(InjectedBug::CheckpointKept) {
             let lease = self.handles.lessor.lookup(active.call.id(), self.now, false);
-            step = Step::Done(Ok(lease.map_or(Outcome::NotFound, |lease| Outcome::Renewed(lease.granted_ttl))));
+            step = LeaseStep::Done(Ok(
+                lease.map_or(LeaseOutcome::NotFound, |lease| LeaseOutcome::Renewed(lease.granted_ttl))
+            ));
         }
         self.run_lease_step(active, step, out)
     }
 
-    fn run_lease_step(&mut self, active: ActiveCall, step: Step, out: &mut Output) -> Result<(), Stop> {
+    fn run_lease_step(&mut self, active: ActiveCall, step: LeaseStep, out: &mut Output) -> Result<(), Stop> {
         let token = self.handles.ids.next();
         let (lease, query, term) = (active.call.id(), active.call.query(), active.call.term());
         let (caller, is_batched) = (active.caller, active.is_batched);
         let (after, event) = match &step {
-            Step::Done(result) => {
+            LeaseStep::Done(result) => {
                 respond(caller, result.clone().ok(), out);
                 return Ok(());
             }
-            Step::Sleep(time) => (time.as_micros() as u64, Event::Continue),
-            _ => (STEP_TIMEOUT, Event::Failed),
+            LeaseStep::Sleep(time) => (time.as_micros() as u64, LeaseEvent::Continue),
+            _ => (STEP_TIMEOUT, LeaseEvent::Failed),
         };
         out.work.push((Work::Lease(token, event), Actor::Other(after)));
         self.lease_calls.insert(token, active);
         match step {
-            Step::Confirm => {
+            LeaseStep::Confirm => {
                 let input = match caller {
                     Caller::Member(Forward { from: member, term, .. }) if is_batched => {
                         Input::ConfirmWith(ReadContext(token), Witness { member, term })
@@ -224,8 +235,8 @@ impl Incarnation {
                 };
                 self.confirm(token, Waiter::Lease, input, out)
             }
-            Step::ReadIndex => self.confirm(token, Waiter::Lease, Input::Read(ReadContext(token)), out),
-            Step::ResetCheckpoint(checkpoint) => {
+            LeaseStep::ReadIndex => self.confirm(token, Waiter::Lease, Input::Read(ReadContext(token)), out),
+            LeaseStep::ResetCheckpoint(checkpoint) => {
                 out.reached.push("a lease checkpoint was reset");
                 let request = LeaseCheckpointRequest {
                     checkpoints: vec![checkpoint],
@@ -233,7 +244,7 @@ impl Incarnation {
                 self.waiters.insert(token, Waiter::Lease);
                 self.propose(token, Body::LeaseCheckpoint, &request.encode_to_vec(), out)
             }
-            Step::Forward(leader) => {
+            LeaseStep::Forward(leader) => {
                 let forward = Forward {
                     from: self.member,
                     term,
@@ -244,20 +255,20 @@ impl Incarnation {
                 out.forwards.push((leader.id(), forward));
                 Ok(())
             }
-            Step::Sleep(_) | Step::Done(_) => Ok(()),
+            LeaseStep::Sleep(_) | LeaseStep::Done(_) => Ok(()),
         }
     }
 }
 
-fn respond(caller: Caller, outcome: Option<Outcome>, out: &mut Output) {
+fn respond(caller: Caller, outcome: Option<LeaseOutcome>, out: &mut Output) {
     match caller {
         Caller::Member(forward) => out
             .forward_responses
-            .push((forward, outcome.map_or(Event::Failed, Event::Answered))),
+            .push((forward, outcome.map_or(LeaseEvent::Failed, LeaseEvent::Answered))),
         Caller::Client(id) => out.replies.push(match outcome {
-            Some(Outcome::Renewed(seconds)) => (id, Reply::Renewed(seconds)),
-            Some(Outcome::Alive(lease)) => (id, Reply::Renewed(lease.remaining)),
-            Some(Outcome::NotFound) => (id, Reply::NoLease),
+            Some(LeaseOutcome::Renewed(seconds)) => (id, Reply::Renewed(seconds)),
+            Some(LeaseOutcome::Alive(lease)) => (id, Reply::Renewed(lease.remaining)),
+            Some(LeaseOutcome::NotFound) => (id, Reply::NoLease),
             None => (id, Reply::NotDone),
         }),
     }

@@ -3,9 +3,7 @@
 use std::collections::VecDeque;
 
 use api::pb::{raftpb, walpb};
-use member::replicate::wal_surveyor::segments_from;
-use member::replicate::{Input, LogAck, LogBatch, WalRead};
-use member::snapshot::Incoming;
+use member::{Incoming, Input, LogAck, LogBatch, WalRead, segments_from};
 
 use super::super::injected::{self, InjectedBug};
 use super::{Actor, Incarnation, Output, Stop, Work, stop};
@@ -28,7 +26,7 @@ pub(super) struct LogActor {
 }
 
 impl LogActor {
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty()
     }
 }
@@ -71,7 +69,7 @@ impl Incarnation {
             .wal_needed_from()
             .map_or(0, |index| segments_from(&self.disk, &wal, index));
         let keep = self.config.max_wals.max(missed);
-        let purged = member::snapshot::purge(&self.disk, &wal, &snap, keep, self.config.max_snapshots);
+        let purged = member::purge_old_files(&self.disk, &wal, &snap, keep, self.config.max_snapshots);
         if purged.is_ok_and(|files| !files.is_empty()) {
             out.reached.push("old files were purged");
         }
@@ -89,7 +87,7 @@ impl Incarnation {
                 LogCommand::RecordSnapshot(record) => {
                     self.parts.wal.save_snapshot(&record).map_err(stop)?;
                     self.parts.wal.release_locks_to(record.index.unwrap_or(0));
-                    self.parts.progress.note_snapshot_recorded(record.index());
+                    self.parts.progress.snapshots.note_recorded(record.index());
                     out.has_snapshotted |= std::mem::take(&mut self.log.has_overwritten);
                 }
                 LogCommand::Prepared(prepared) => self.parts.wal.prepared(prepared),

@@ -1,11 +1,7 @@
 //! Drives `member::maintenance`: automatic compaction and defragmentation, and the corruption checks.
 
 use api::pb::etcdserverpb::CompactionRequest;
-use member::maintenance::compaction::AutoCompactor;
-use member::maintenance::corruption::{self, CorruptionCheck};
-use member::maintenance::defrag::{self, AutoDefrag, Trigger};
-use member::propose::Body;
-use member::replicate::{Input, ReadContext};
+use member::{AutoCompactor, AutoDefrag, Body, CorruptionCheck, DefragTrigger, Input, ReadContext};
 use prost::Message;
 
 use super::super::SECOND;
@@ -27,7 +23,7 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    pub fn new(policies: &Policies, revision: i64) -> Maintenance {
+    pub(crate) fn new(policies: &Policies, revision: i64) -> Maintenance {
         let mut defrag = AutoDefrag::new(MIN_FREE_BYTES);
         // A quarter of the restarts keep the rule for a member's first cycles, under which runs are rare.
         if revision % 4 != 0 {
@@ -49,7 +45,7 @@ impl Incarnation {
     pub(super) fn begin_maintenance(&mut self, out: &mut Output) {
         self.schedule_auto_compaction(out);
         if self.maintenance.check.is_some() {
-            out.work.push((Work::Check(0, corruption::Event::Start), Actor::Other(SECOND)));
+            out.work.push((Work::Check(0, member::CheckEvent::Start), Actor::Other(SECOND)));
         }
     }
 
@@ -87,23 +83,26 @@ impl Incarnation {
         };
         let (member, committer) = (&self.handles, &mut self.parts.committer);
         defrag.observe(self.now, member.store.finished_compaction(), member.backend.live_size());
-        if defrag.reconsider(self.now, Trigger::of(member), member.backend.size()).is_some() {
+        if defrag
+            .reconsider(self.now, DefragTrigger::of(member), member.backend.size())
+            .is_some()
+        {
             committer.end_reclaim();
         }
-        let mut step = defrag.poll(self.now, Trigger::of(member), !self.compact.is_idle());
+        let mut step = defrag.poll(self.now, DefragTrigger::of(member), !self.compact.is_idle());
         loop {
             step = match step {
-                defrag::Step::Idle => return Ok(()),
-                defrag::Step::Measure => {
+                member::DefragStep::Idle => return Ok(()),
+                member::DefragStep::Measure => {
                     committer.commit().map_err(stop)?;
                     defrag.measured(member.backend.size(), committer.free_bytes())
                 }
-                defrag::Step::Reclaim => {
+                member::DefragStep::Reclaim => {
                     let mut result = committer.reclaim(RECLAIM_PAGES).map_err(stop)?;
                     result.done |= self.injected == Some(InjectedBug::DefragStopsEarly);
                     defrag.reclaimed(self.now, &result)
                 }
-                defrag::Step::Finished { .. } => {
+                member::DefragStep::Finished { .. } => {
                     out.reached.push("a database was defragmented automatically");
                     let (size, free) = (member.backend.size(), committer.free_bytes());
                     if free > 2 * MIN_FREE_BYTES && free > size / 2 {
@@ -117,14 +116,14 @@ impl Incarnation {
 
     /// Notes a compaction whose hash must not be compared. Returns true if [`InjectedBug::EmptyRevisionCompared`]
     /// compares it anyway, and so has consumed `event`.
-    fn compare_ambiguous(&mut self, round: u64, event: &corruption::Event, out: &mut Output) -> bool {
+    fn compare_ambiguous(&mut self, round: u64, event: &member::CheckEvent, out: &mut Output) -> bool {
         let store = &self.handles.store;
         let is_ambiguous = |hash: &mvcc::HashKv| {
             hash.compact_revision > 0 && hash.revision < store.compact_revision() && !store.had_keys_at(hash.revision)
         };
         let hashes = &mut self.maintenance.ambiguous;
         let is_comparing = match (event, hashes.pop()) {
-            (corruption::Event::Start, _) => {
+            (member::CheckEvent::Start, _) => {
                 *hashes = store.compaction_hashes();
                 hashes.retain(|hash| self.handles.leads() && is_ambiguous(hash));
                 out.reached
@@ -132,16 +131,13 @@ impl Incarnation {
                 hashes.retain(|_| self.injected == Some(InjectedBug::EmptyRevisionCompared));
                 !hashes.is_empty()
             }
-            (corruption::Event::Responses(responses), Some(hash)) => {
-                let differs = |peer: &Option<_>| peer.and_then(|peer| corruption::differs(hash, peer)) == Some(true);
-                out.mismatch = responses
-                    .iter()
-                    .find(|(_, peer)| differs(peer))
-                    .map(|(id, _)| corruption::Mismatch {
-                        members: vec![*id],
-                        hash,
-                        reason: "planted",
-                    });
+            (member::CheckEvent::Responses(responses), Some(hash)) => {
+                let differs = |peer: &Option<_>| peer.and_then(|peer| member::hash_differs(hash, peer)) == Some(true);
+                out.mismatch = responses.iter().find(|(_, peer)| differs(peer)).map(|(id, _)| member::Mismatch {
+                    members: vec![*id],
+                    hash,
+                    reason: "planted",
+                });
                 true
             }
             _ => false,
@@ -153,10 +149,10 @@ impl Incarnation {
     pub(super) fn step_corruption_check(
         &mut self,
         round: u64,
-        mut event: corruption::Event,
+        mut event: member::CheckEvent,
         out: &mut Output,
     ) -> Result<(), Stop> {
-        if matches!(event, corruption::Event::Start) {
+        if matches!(event, member::CheckEvent::Start) {
             self.maintenance.round = round;
             out.work.push((Work::Check(round + 1, event.clone()), Actor::Other(SECOND)));
         }
@@ -169,24 +165,24 @@ impl Incarnation {
         };
         loop {
             match check.step(&self.handles, event) {
-                corruption::Step::HashLocal => {
+                member::CheckStep::HashLocal => {
                     let hash = self.handles.store.hash_kv(0).map_err(stop)?;
                     if hash.compact_revision > 0 && !self.handles.store.had_keys_at(hash.revision) {
                         out.reached.push("a leader hashed a store without keys");
                     }
-                    event = corruption::Event::Hashed(hash);
+                    event = member::CheckEvent::Hashed(hash);
                     continue;
                 }
-                corruption::Step::AskPeers(revision) => out.hash_request = Some((round, revision)),
-                corruption::Step::ReadIndex if self.injected == Some(InjectedBug::CheckSkipsReadIndex) => {
-                    event = corruption::Event::CaughtUp;
+                member::CheckStep::AskPeers(revision) => out.hash_request = Some((round, revision)),
+                member::CheckStep::ReadIndex if self.injected == Some(InjectedBug::CheckSkipsReadIndex) => {
+                    event = member::CheckEvent::CaughtUp;
                     continue;
                 }
-                corruption::Step::ReadIndex => {
+                member::CheckStep::ReadIndex => {
                     let id = self.handles.ids.next();
                     return self.confirm(id, Waiter::CorruptionCheck(round), Input::Read(ReadContext(id)), out);
                 }
-                corruption::Step::Done { compared, mismatch } => {
+                member::CheckStep::Done { compared, mismatch } => {
                     out.reached.extend(compared.map(|_| "members' hashes were compared"));
                     out.mismatch = mismatch;
                 }

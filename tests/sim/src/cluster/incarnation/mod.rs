@@ -22,21 +22,11 @@ use std::time::Duration;
 use api::MemberId;
 use api::pb::mvccpb;
 use api::pb::raftpb;
-use lifecycle::bootstrap::unsynced::open_keeping_cache;
-use lifecycle::bootstrap::{self, CleanStop, Config, Opened};
-use lifecycle::removal::RemovalDetector;
-use member::admission::Submission;
-use member::admission::gate::{PendingWrite, WriteGate};
-use member::apply::ApplyOutcome;
-use member::cluster::Version;
-use member::driver::{self, ApplyCommand};
-use member::duties::VersionMonitor;
-use member::handles::Handles;
-use member::lease_call;
-use member::maintenance::corruption::{self, Mismatch};
-use member::propose::Body;
-use member::replicate::wal_surveyor::WalSurveyor;
-use member::replicate::{Effect, Effects, ElectionCause, Input, ReplicationStatus, Replicator, WalRead, WalReader};
+use lifecycle::{CleanStop, Config, Opened, RemovalDetector, open_keeping_cache};
+use member::{
+    ApplyCommand, ApplyOutcome, Body, Effect, Effects, ElectionCause, Handles, Input, Mismatch, PendingWrite,
+    ReplicationStatus, Replicator, Submission, Version, VersionMonitor, WalRead, WalReader, WalSurveyor, WriteGate,
+};
 use prost::Message;
 use world::DynDisk;
 
@@ -53,30 +43,30 @@ use log::{LogActor, LogCommand};
 use maintenance::Maintenance;
 use requests::Waiter;
 
-pub use install::InstallObservation;
-pub use leases::Forward;
-pub use receive::Image;
-pub use state::StateHash;
+pub(crate) use install::InstallObservation;
+pub(crate) use leases::Forward;
+pub(crate) use receive::Image;
+pub(crate) use state::StateHash;
 
 const TIGHT_WRITE_BUDGET: u64 = 8 << 10;
 
 /// The error that ends an incarnation: a disk error, or the member's own decision to exit.
 #[derive(Debug)]
-pub struct Stop(pub String);
+pub(crate) struct Stop(pub String);
 
 impl Stop {
     /// Whether the member exits because it and its leader have committed different entries.
-    pub fn is_contradiction(&self) -> bool {
+    pub(crate) fn is_contradiction(&self) -> bool {
         self.0.contains("do not agree on what the cluster has committed")
     }
 }
 
-pub fn stop(error: impl std::fmt::Display) -> Stop {
+pub(crate) fn stop(error: impl std::fmt::Display) -> Stop {
     Stop(error.to_string())
 }
 
 /// A task that runs after its actor's delay.
-pub enum Work {
+pub(crate) enum Work {
     Log,
     Apply,
     Commit,
@@ -87,18 +77,18 @@ pub enum Work {
     Prepare(wal::PrepareJob),
     ReadWal(WalRead),
     /// The result of the wait of the lease call with this token.
-    Lease(u64, lease_call::Event),
+    Lease(u64, member::LeaseEvent),
     Forwarded(Forward),
     AutoCompact,
     /// Checks a write against the prefix quotas again.
     Quota(quotas::Unchecked),
     /// The next event of a round of the corruption check.
-    Check(u64, corruption::Event),
+    Check(u64, member::CheckEvent),
 }
 
 /// Selects the simulated delay before a [`Work`] runs. `Other` has a fixed one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Actor {
+pub(crate) enum Actor {
     Log,
     Apply,
     Commit,
@@ -107,7 +97,7 @@ pub enum Actor {
 
 /// The output of one step: effects for the cluster to perform, and observations for its invariant checks.
 #[derive(Default)]
-pub struct Output {
+pub(crate) struct Output {
     /// Hashes of finished compactions.
     pub compacted: Vec<mvcc::HashKv>,
     pub sends: Vec<raftpb::Message>,
@@ -138,7 +128,7 @@ pub struct Output {
     /// Lease requests to forward, each with the leader's ID.
     pub forwards: Vec<(MemberId, Forward)>,
     /// Responses to lease requests that other members forwarded.
-    pub forward_responses: Vec<(Forward, lease_call::Event)>,
+    pub forward_responses: Vec<(Forward, member::LeaseEvent)>,
     /// The round of a corruption check, and the revision whose hashes it needs.
     pub hash_request: Option<(u64, i64)>,
     pub mismatch: Option<Mismatch>,
@@ -150,7 +140,7 @@ pub struct Output {
     pub reached: Vec<&'static str>,
 }
 
-pub struct Incarnation {
+pub(crate) struct Incarnation {
     pub number: u64,
     pub member: MemberId,
     pub parts: Opened,
@@ -207,7 +197,7 @@ pub struct Incarnation {
 
 impl Incarnation {
     /// Starts a member from its data directory. `number` counts incarnations from 0.
-    pub fn open(
+    pub(crate) fn open(
         disk: DynDisk,
         config: &Config,
         number: u64,
@@ -222,7 +212,7 @@ impl Incarnation {
         let mut parts = if restarts_cheaply {
             open_keeping_cache(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?.0
         } else {
-            bootstrap::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?
+            lifecycle::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?
         };
         if injected == Some(InjectedBug::OverwrittenEntriesReturn) {
             let start = &mut parts.start;
@@ -308,7 +298,7 @@ impl Incarnation {
     }
 
     /// Schedules the recurring background work.
-    pub fn begin(&mut self, out: &mut Output) {
+    pub(crate) fn begin(&mut self, out: &mut Output) {
         out.work.push((Work::Commit, Actor::Commit));
         out.work.push((Work::Compact, Actor::Other(20_000)));
         out.work.push((Work::Duty, Actor::Other(0)));
@@ -316,38 +306,38 @@ impl Incarnation {
     }
 
     /// The current term, and the leader's ID or 0.
-    pub fn leader(&self) -> (u64, u64) {
+    pub(crate) fn leader(&self) -> (u64, u64) {
         (self.parts.progress.term().0, self.parts.progress.leader())
     }
 
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leader().1 == self.member.0
     }
 
-    pub fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.parts.applier.applied().0.0
     }
 
-    pub fn status(&self) -> ReplicationStatus {
+    pub(crate) fn status(&self) -> ReplicationStatus {
         self.replicator.status()
     }
 
-    pub fn end_quarantine(&mut self) {
+    pub(crate) fn end_quarantine(&mut self) {
         self.replicator.end_quarantine();
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.apply.is_idle() && self.log.is_idle() && self.compact.is_idle() && self.parts.duties.is_published()
     }
 
     /// Steps the replicator with `input`, and handles all resulting effects.
-    pub fn step(&mut self, input: Input, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn step(&mut self, input: Input, out: &mut Output) -> Result<(), Stop> {
         self.replicator.set_time(self.now);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
-            let retries = self.parts.progress.write_retries();
+            let retries = self.parts.progress.counters.write_retries.get();
             self.replicator.step(input, &mut self.effects);
-            if self.parts.progress.write_retries() > retries {
+            if self.parts.progress.counters.write_retries.get() > retries {
                 out.reached.push("a lost write was retried");
             }
             let effects: Vec<Effect> = self.effects.drain().collect();
@@ -355,7 +345,7 @@ impl Incarnation {
                 if matches!(effect, Effect::LeaderChanged(leader, _) if leader == self.member) {
                     self.leadership = Leadership::new(self.now);
                 }
-                let (effect, command) = driver::route(effect, &self.parts.progress);
+                let (effect, command) = member::route_effect(effect, &self.parts.progress);
                 if let Some(effect) = effect {
                     self.handle_effect(effect, &mut inputs, out)?;
                 }
@@ -375,7 +365,7 @@ impl Incarnation {
     }
 
     /// Handles a Raft message from a peer.
-    pub fn receive_message(&mut self, mut message: raftpb::Message, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn receive_message(&mut self, mut message: raftpb::Message, out: &mut Output) -> Result<(), Stop> {
         if message.r#type() == raftpb::MessageType::MsgProp && message.term() != 0 {
             if self.is_etcd {
                 return Ok(());
@@ -436,7 +426,7 @@ impl Incarnation {
     }
 
     /// Runs a task whose delay has passed.
-    pub fn work(&mut self, work: Work, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn work(&mut self, work: Work, out: &mut Output) -> Result<(), Stop> {
         match work {
             Work::Log => self.sync_log(out),
             Work::Apply => self.apply_next(out),
@@ -465,13 +455,13 @@ impl Incarnation {
         }
     }
 
-    pub fn tick(&mut self, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn tick(&mut self, out: &mut Output) -> Result<(), Stop> {
         self.step(Input::Tick, out)?;
         self.time_out_writes(out)
     }
 
     fn duty(&mut self, out: &mut Output) -> Result<(), Stop> {
-        out.work.push((Work::Duty, Actor::Other(driver::DUTY_INTERVAL.as_micros() as u64)));
+        out.work.push((Work::Duty, Actor::Other(member::DUTY_INTERVAL.as_micros() as u64)));
         self.enqueue_apply(ApplyCommand::Duty, out);
         self.survey_wal();
         if self.injected == Some(InjectedBug::LeaseOfTheDeposed) {
@@ -485,14 +475,14 @@ impl Incarnation {
         match agreed.filter(|_| self.leads()) {
             Some(version) => {
                 let id = self.parts.ids.next();
-                self.propose(id, Body::ClusterVersionSet, &member::duties::set_version(version), out)
+                self.propose(id, Body::ClusterVersionSet, &member::set_version(version), out)
             }
             None => Ok(()),
         }
     }
 
     /// Shuts down gracefully, and records the clean stop.
-    pub fn shut_down(mut self, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn shut_down(mut self, out: &mut Output) -> Result<(), Stop> {
         self.step(Input::Leave, out)?;
         self.parts.committer.commit().map_err(stop)?;
         self.parts.wal.close().map_err(stop)?;
@@ -502,6 +492,6 @@ impl Incarnation {
 }
 
 /// The size of a message on the wire, which the trace records.
-pub fn wire_len(message: &raftpb::Message) -> u64 {
+pub(crate) fn wire_len(message: &raftpb::Message) -> u64 {
     message.encoded_len() as u64
 }

@@ -1,10 +1,7 @@
 //! Drives `member::prefix_quota` as the server's handlers do, and checks its meters.
 
 use api::pb::etcdserverpb::RangeRequest;
-use member::prefix_quota::{Ticket, Verdict, View};
-use member::propose::Body;
-use member::replicate::{Input, ReadContext};
-use member::request::{Operation, Request};
+use member::{Body, Input, Operation, QuotaVerdict, QuotaView, ReadContext, Request, Ticket};
 
 use super::super::requests::Reply;
 use super::requests::Waiter;
@@ -14,11 +11,11 @@ const PAUSE_MICROS: u64 = 8_000;
 const MAX_PAUSES: u32 = 100;
 
 /// A write that has not passed the quotas yet.
-pub struct Unchecked {
+pub(crate) struct Unchecked {
     pub call_id: u64,
     pub body: Body,
     pub raw: Vec<u8>,
-    pub view: View,
+    pub view: QuotaView,
     pub pauses: u32,
     pub ticket: Ticket,
 }
@@ -29,32 +26,30 @@ impl Incarnation {
         let request = Request::read(write.body, write.raw.clone().into()).map_err(stop)?;
         write.ticket.is_overdue = write.pauses >= MAX_PAUSES / 2;
         let (member, ticket) = (&self.handles, Some(&mut write.ticket));
-        let verdict = member
-            .prefix_quotas
-            .check_in_turn(member, &request, write.view, ticket, || self.now);
+        let verdict = member.prefix_quotas.check(member, &request, write.view, ticket, || self.now);
         match verdict.map_err(stop)? {
-            Verdict::Admit(reservation, _) => {
+            QuotaVerdict::Admit(reservation, _) => {
                 self.waiters.insert(id, Waiter::Write(write.call_id, reservation));
                 return self.propose(id, write.body, &write.raw, out);
             }
-            Verdict::Confirm => {
-                write.view = View::Confirmed;
+            QuotaVerdict::Confirm => {
+                write.view = QuotaView::Confirmed;
                 return self.confirm(id, Waiter::Quota(write), Input::Read(ReadContext(id)), out);
             }
-            Verdict::Wait if write.pauses < MAX_PAUSES => {
+            QuotaVerdict::Wait if write.pauses < MAX_PAUSES => {
                 out.reached.push("a write waited for capacity in a prefix quota");
                 write.pauses += 1;
                 out.work.push((Work::Quota(write), Actor::Other(PAUSE_MICROS)));
                 return Ok(());
             }
-            Verdict::Wait => {}
-            Verdict::Reject(excess) => {
+            QuotaVerdict::Wait => {}
+            QuotaVerdict::Reject(excess) => {
                 out.reached.push("a prefix quota rejected a write");
                 let mut puts_in_prefix = false;
                 request.each_operation(&mut |operation| {
                     puts_in_prefix |= matches!(operation, Operation::Put(put) if put.key.starts_with(&excess.prefix));
                 });
-                if !puts_in_prefix || write.view != View::Confirmed {
+                if !puts_in_prefix || write.view != QuotaView::Confirmed {
                     out.violation = Some(format!("rejects {request:?} for {excess:?}"));
                 }
             }

@@ -1,14 +1,13 @@
 //! Receives a snapshot from the leader: stores the image next to the database, verifies it, then delivers the MsgSnap.
 
 use api::pb::raftpb;
-use member::database::DatabaseFile;
-use member::snapshot::{Incoming, ReceiveError};
+use member::{DatabaseFile, Incoming, ReceiveError};
 use wal::{ReceivedDatabase, SnapError};
 
 use super::{Incarnation, Output, Stop, stop};
 
 /// A MsgSnap with its database image.
-pub struct Image {
+pub(crate) struct Image {
     pub message: raftpb::Message,
     pub bytes: Vec<u8>,
 }
@@ -18,7 +17,12 @@ const CHUNK_BYTES: usize = 16 << 10;
 impl Incarnation {
     /// Receives a snapshot, and returns whether that succeeded. If `delivered_bytes` is less than the image's size, the
     /// connection breaks there.
-    pub fn receive_snapshot(&mut self, image: Image, delivered_bytes: usize, out: &mut Output) -> Result<bool, Stop> {
+    pub(crate) fn receive_snapshot(
+        &mut self,
+        image: Image,
+        delivered_bytes: usize,
+        out: &mut Output,
+    ) -> Result<bool, Stop> {
         let incoming = Incoming::of(&image.message);
         let is_complete = delivered_bytes >= image.bytes.len();
         let delivered = &image.bytes[..delivered_bytes.min(image.bytes.len())];

@@ -5,16 +5,10 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::RequestHeader;
 use api::{Error, LeaseId, MemberId, RaftIndex, Status};
-use member::admission::gate::{Space, check_space};
-use member::admission::{Content, Origin};
-use member::apply::Response;
-use member::cluster::MemberChange;
-use member::cluster::guards::Guards;
-use member::lease_call::Event;
-use member::maintenance::corruption;
-use member::prefix_quota::{Reservation, View};
-use member::propose::Body;
-use member::replicate::{EntryKind, Input, Proposal, ProposalId, ReadContext};
+use member::{
+    Body, Content, EntryKind, Guards, Input, LeaseEvent, MemberChange, Origin, Proposal, ProposalId, QuotaView,
+    ReadContext, Reservation, Response, Space, check_space,
+};
 
 use super::super::injected::InjectedBug;
 use super::super::requests::{Reply, Request, read};
@@ -34,14 +28,14 @@ pub(super) enum Waiter {
 
 impl Incarnation {
     /// Handles a client's request.
-    pub fn request(&mut self, call_id: u64, request: Request, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn request(&mut self, call_id: u64, request: Request, out: &mut Output) -> Result<(), Stop> {
         let id = self.parts.ids.next();
         match request {
             Request::Propose { body, raw } => {
-                let cost = member::request::Request::read(body, raw.clone().into()).map_err(stop)?.cost();
+                let cost = member::Request::read(body, raw.clone().into()).map_err(stop)?.cost();
                 match check_space(&self.handles, cost) {
                     Space::Fits => {
-                        let (view, pauses) = (View::Local, 0);
+                        let (view, pauses) = (QuotaView::Local, 0);
                         return self.check_quotas(
                             Unchecked {
                                 call_id,
@@ -57,7 +51,7 @@ impl Incarnation {
                     Space::Full => out.replies.push((call_id, Reply::NotDone)),
                     Space::RaiseAlarm => {
                         self.waiters.insert(id, Waiter::Write(call_id, Reservation::default()));
-                        self.enqueue_apply(member::driver::ApplyCommand::Full(id), out);
+                        self.enqueue_apply(member::ApplyCommand::Full(id), out);
                     }
                 }
                 Ok(())
@@ -117,10 +111,10 @@ impl Incarnation {
                     out.replies.push((call_id, reply));
                 }
                 // The server's handlers run on other threads, so the member's state may change before they resume.
-                Some(Waiter::Lease) => out.work.push((Work::Lease(id, Event::Continue), Actor::Apply)),
+                Some(Waiter::Lease) => out.work.push((Work::Lease(id, LeaseEvent::Continue), Actor::Apply)),
                 Some(Waiter::Quota(write)) => out.work.push((Work::Quota(write), Actor::Other(0))),
                 Some(Waiter::CorruptionCheck(round)) => {
-                    out.work.push((Work::Check(round, corruption::Event::CaughtUp), Actor::Apply));
+                    out.work.push((Work::Check(round, member::CheckEvent::CaughtUp), Actor::Apply));
                 }
                 _ => {}
             }
@@ -181,7 +175,7 @@ impl Incarnation {
 
     /// Fails and cancels the writes that have timed out.
     pub(super) fn time_out_writes(&mut self, out: &mut Output) -> Result<(), Stop> {
-        let check = |(id, write): (&u64, &member::admission::gate::PendingWrite)| {
+        let check = |(id, write): (&u64, &member::PendingWrite)| {
             Some((*id, write.check(self.now, &self.handles, &|id| self.uptime(id)).err()?))
         };
         for (id, status) in self.writes.iter().filter_map(check).collect::<Vec<_>>() {
@@ -219,7 +213,7 @@ impl Incarnation {
                 out.replies.push((call_id, reply));
             }
             Some(Waiter::Lease) => {
-                let event = if succeeded { Event::Continue } else { Event::Failed };
+                let event = if succeeded { LeaseEvent::Continue } else { LeaseEvent::Failed };
                 out.work.push((Work::Lease(id, event), Actor::Apply));
             }
             Some(Waiter::Compaction(revision)) if succeeded => self.auto_compacted(revision),
@@ -228,13 +222,13 @@ impl Incarnation {
     }
 
     /// How long the connection to a peer has been up, or `None` if it is down.
-    pub fn uptime(&self, id: MemberId) -> Option<Duration> {
+    pub(crate) fn uptime(&self, id: MemberId) -> Option<Duration> {
         Some(self.now - *self.links.get(&id)?)
     }
 
     /// Proposes a membership change if the guards accept it. There is no reply: the operator polls the membership
     /// instead.
-    pub fn change_members(&mut self, change: &MemberChange, out: &mut Output) -> Result<(), Stop> {
+    pub(crate) fn change_members(&mut self, change: &MemberChange, out: &mut Output) -> Result<(), Stop> {
         let ignores_links = self.injected == Some(InjectedBug::GuardsIgnoreLinks);
         let uptime = |id| if ignores_links { Some(Duration::MAX) } else { self.uptime(id) };
         let guards = Guards {
@@ -269,7 +263,7 @@ impl Incarnation {
         let proposal = Proposal {
             id: ProposalId(id),
             kind: EntryKind::ConfChange,
-            data: change.to_entry(id),
+            data: change.to_entry(id, None),
             of_leader: false,
         };
         self.step(Input::Propose(vec![proposal]), out)

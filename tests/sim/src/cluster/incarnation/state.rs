@@ -8,7 +8,7 @@ use super::{Incarnation, Stop, stop};
 
 /// A member's state at one index. Each member compacts at its own pace, so neither hash covers compacted revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StateHash {
+pub(crate) struct StateHash {
     pub kv: u32,
     pub revision: i64,
     pub compacted: i64,
@@ -17,7 +17,7 @@ pub struct StateHash {
 }
 
 impl Incarnation {
-    pub fn state_hash(&self) -> Result<StateHash, Stop> {
+    pub(crate) fn state_hash(&self) -> Result<StateHash, Stop> {
         let kv = self.parts.store.hash_kv(0).map_err(stop)?;
         let view = self.parts.backend.view();
         let mut others = 0;
@@ -41,7 +41,7 @@ impl Incarnation {
     }
 
     /// The hash of the entire database. It is comparable between members only when all are idle.
-    pub fn database_hash(&self) -> Result<u32, Stop> {
+    pub(crate) fn database_hash(&self) -> Result<u32, Stop> {
         self.parts.backend.view().hash().map_err(stop)
     }
 }

@@ -1,6 +1,6 @@
 //! Checks each action that a lifecycle chooses against the real state of the cluster.
 
-use lifecycle::machine::{Action, End, Entry};
+use lifecycle::{Action, End, Entry};
 
 use super::FOREIGN;
 use crate::cluster::run::Cluster;

@@ -1,8 +1,8 @@
 //! The other members' side of a repair: their hashes and their copies.
 
 use api::pb::raftpb::Message;
-use lifecycle::machine::{Offer, Part};
-use member::snapshot::Outgoing;
+use lifecycle::{Offer, Part};
+use member::Outgoing;
 use mvcc::HashKv;
 
 use super::unreachable;
@@ -29,7 +29,7 @@ impl Cluster {
         self.with_member(donor, None, |donor, _| {
             donor.parts.committer.commit().map_err(stop)?;
             let image = Outgoing::take(&donor.parts.backend).map_err(stop)?;
-            message.context = Some(image.verify().map_err(stop)?);
+            message.context = Some(image.verify().map_err(stop)?.0);
             bytes.resize(image.image_size() as usize, 0);
             image.read_image(0, &mut bytes).map_err(stop)?;
             message.snapshot = Some(image.snapshot().clone());

@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lifecycle::bootstrap;
-use lifecycle::machine::{Event, Survey};
-use world::recovery::uncounted;
-use world::{DirEntry, Disk, DiskFile, DynDisk, OpenMode};
+use lifecycle::{Event, Survey};
+use world::{DirEntry, Disk, DiskFile, DynDisk, OpenMode, uncounted};
 
 use crate::cluster::disks::copy;
 use crate::cluster::incarnation::{Stop, stop};
@@ -93,7 +91,7 @@ impl Cluster {
         unmounted.clear_faults();
         unmounted.set_free_bytes(None);
         let unmounted = unmounted.dyn_disk();
-        if !bootstrap::has_log(&unmounted, &target.config).ok()? {
+        if !lifecycle::has_log(&unmounted, &target.config).ok()? {
             return None;
         }
         let hidden = if self.rng.one_in(2) {
@@ -118,10 +116,10 @@ impl Cluster {
             return Ok(None);
         };
         let config = &self.hosts[host].config;
-        if uncounted(|| bootstrap::is_empty(&volume.unmounted, config)).map_err(stop)? {
+        if uncounted(|| lifecycle::is_empty(&volume.unmounted, config)).map_err(stop)? {
             return Ok(Some(Event::Empty));
         }
-        match uncounted(|| bootstrap::open(&volume.unmounted, config, Duration::ZERO, 0)) {
+        match uncounted(|| lifecycle::open(&volume.unmounted, config, Duration::ZERO, 0)) {
             Ok(_) => Err(stop("it has started without its WAL")),
             Err(error) => Ok(Some(Event::StartFailed(self.process(host).storage.diagnose(&error)))),
         }

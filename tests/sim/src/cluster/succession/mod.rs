@@ -14,8 +14,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use api::pb::etcdserverpb::response_op::Response;
-use etcdutl::recover::{self, Recover};
-use etcdutl::restore::{Restore, Until, restore};
+use etcdutl::{Recover, Restore, Until, restore};
 use world::Disk;
 
 use super::host::{peer_url, unix_ms};
@@ -291,7 +290,7 @@ impl Scenario {
                 bump_revision: 0,
                 mark_compacted: false,
             };
-            restore(&disk, &request, etcdutl::log::nowhere).map(drop)
+            restore(&disk, &request, etcdutl::log_nowhere).map(drop)
         } else {
             let request = Recover {
                 data_dir: config.data_dir.clone(),
@@ -299,11 +298,11 @@ impl Scenario {
                 output_dir: Some(output.clone()),
                 bump_revision: 1_000,
             };
-            let options = recover::Options {
+            let options = etcdutl::RecoverOptions {
                 name: Some(config.name.clone()),
-                ..recover::Options::default()
+                ..etcdutl::RecoverOptions::default()
             };
-            recover::recover_with(&disk, &request, &options, etcdutl::log::nowhere).map(drop)
+            etcdutl::recover(&disk, &request, &options, etcdutl::log_nowhere).map(drop)
         };
         config.data_dir = output;
         done.map_err(|failure| format!("etcdutl fails: {failure:?}"))

@@ -2,11 +2,11 @@
 
 use api::pb::raftpb;
 use api::{MemberId, Term};
-use lifecycle::bootstrap::{self, ExistingCluster, OpenError};
-use lifecycle::machine::Status;
-use lifecycle::removal::{Address, ProbeKind, ProbeResult, Reception, Step};
-use lifecycle::succession::{Files, Lineage, Observer, Rivals};
-use member::replicate::Input;
+use lifecycle::{
+    Address, ExistingCluster, Lineage, LineageFiles, Observer, OpenError, ProbeKind, ProbeResult, Reception,
+    RemovalStep, Rivals, Status,
+};
+use member::Input;
 
 use crate::checkers::{Action, Key, Value};
 use crate::cluster::events::{Event, EventQueue};
@@ -17,17 +17,17 @@ use crate::cluster::requests::{Reply, action_op, from_op};
 use crate::cluster::{Micros, Options, SECOND, SimRng};
 
 /// How often each member gets a read and a write, and probes the addresses that reject it.
-pub const ROUND: Micros = SECOND / 4;
+pub(crate) const ROUND: Micros = SECOND / 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub(crate) enum Start {
     Running,
     /// A rival has a leader.
     Refused,
     Superseded,
 }
 
-pub struct Site {
+pub(crate) struct Site {
     pub options: Options,
     pub rng: SimRng,
     pub now: Micros,
@@ -44,7 +44,7 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn new(options: Options, mut rng: SimRng) -> Site {
+    pub(crate) fn new(options: Options, mut rng: SimRng) -> Site {
         Site {
             hosts: (0..options.hosts()).map(|number| Host::new(number, &options, &mut rng)).collect(),
             network: Network::new(&options),
@@ -59,15 +59,15 @@ impl Site {
         }
     }
 
-    pub fn member(&self, host: usize) -> Option<&Incarnation> {
+    pub(crate) fn member(&self, host: usize) -> Option<&Incarnation> {
         self.hosts[host].incarnation.as_ref()
     }
 
-    pub fn serves(&self, host: usize) -> bool {
+    pub(crate) fn serves(&self, host: usize) -> bool {
         self.member(host).is_some() && self.read_at[host].is_some_and(|at| self.now <= at + ROUND)
     }
 
-    pub fn cluster(&self, host: usize) -> Option<ExistingCluster> {
+    pub(crate) fn cluster(&self, host: usize) -> Option<ExistingCluster> {
         self.member(host).map(|running| ExistingCluster {
             cluster_id: running.parts.cluster_id,
             members: running.parts.cluster.members(),
@@ -75,16 +75,16 @@ impl Site {
         })
     }
 
-    pub fn power_cut(&mut self, host: usize) {
+    pub(crate) fn power_cut(&mut self, host: usize) {
         self.hosts[host].power_cut(&mut self.rng);
     }
 
-    pub fn are_connected(&self, a: usize, b: usize) -> bool {
+    pub(crate) fn are_connected(&self, a: usize, b: usize) -> bool {
         !self.network.is_cut(a, b) && !self.network.is_cut(b, a)
     }
 
-    fn files(&self, host: usize) -> Files {
-        Files::new(&self.hosts[host].disk.dyn_disk(), &self.hosts[host].config.member_dir())
+    fn files(&self, host: usize) -> LineageFiles {
+        LineageFiles::new(&self.hosts[host].disk.dyn_disk(), &self.hosts[host].config.member_dir())
     }
 
     fn lineage(&self, host: usize) -> Option<Lineage> {
@@ -119,14 +119,14 @@ impl Site {
     }
 
     /// Starts a process, with the server's checks.
-    pub fn start(&mut self, host: usize) -> Result<Start, String> {
+    pub(crate) fn start(&mut self, host: usize) -> Result<Start, String> {
         let (disk, config) = (self.hosts[host].disk.dyn_disk(), &self.hosts[host].config);
         let mut rivals = match self.files(host).before_start(config) {
             Err(OpenError::Removed(_)) => return Ok(Start::Superseded),
             checked => checked.map_err(|error| error.to_string())?,
         };
         if config.force_new_cluster
-            && let Err(OpenError::Others(cluster, others)) = bootstrap::open(&disk, config, Default::default(), 0)
+            && let Err(OpenError::Others(cluster, others)) = lifecycle::open(&disk, config, Default::default(), 0)
         {
             rivals = Some(Rivals::of_forced(cluster, &others));
         }
@@ -161,7 +161,7 @@ impl Site {
     }
 
     /// Runs for one [`ROUND`], and returns the hosts whose members have stopped themselves.
-    pub fn run_round(&mut self) -> Result<Vec<usize>, String> {
+    pub(crate) fn run_round(&mut self) -> Result<Vec<usize>, String> {
         for host in 0..self.hosts.len() {
             for action in [Action::Get, Action::Put(Value(1))] {
                 self.calls += 1;
@@ -234,11 +234,11 @@ impl Site {
         }
         let is_removed = loop {
             match detector.step(now, &observer.members, leader != 0) {
-                Step::Probe(probe) => {
+                RemovalStep::Probe(probe) => {
                     let result = self.probe(host, &probe.address, probe.question);
                     detector.probed(now, &probe, result.unwrap_or(ProbeResult::Inconclusive));
                 }
-                step => break matches!(step, Step::Stop(_)),
+                step => break matches!(step, RemovalStep::Stop(_)),
             }
         };
         self.hosts[host].incarnation.as_mut()?.detector = detector;
@@ -257,7 +257,7 @@ impl Site {
     }
 
     /// Runs `action` on the host's member, if there is one, and carries out its effects.
-    pub fn with_member(
+    pub(crate) fn with_member(
         &mut self,
         host: usize,
         action: impl FnOnce(&mut Incarnation, &mut Output) -> Result<(), Stop>,

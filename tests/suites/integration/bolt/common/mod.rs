@@ -7,22 +7,22 @@ use std::path::Path;
 use bolt::{Bucket, Db, Options, ReadTx, TxError, WriteTx};
 use world::DynDisk;
 
-pub const PATH: &str = "/db";
+pub(crate) const PATH: &str = "/db";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Model {
+pub(crate) struct Model {
     pub sequence: u64,
     pub entries: BTreeMap<Vec<u8>, Entry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub(crate) enum Entry {
     Value(Vec<u8>),
     Bucket(Model),
 }
 
 impl Model {
-    pub fn at(&mut self, path: &[Vec<u8>]) -> Option<&mut Model> {
+    pub(crate) fn at(&mut self, path: &[Vec<u8>]) -> Option<&mut Model> {
         path.iter().try_fold(self, |model, name| match model.entries.get_mut(name) {
             Some(Entry::Bucket(bucket)) => Some(bucket),
             _ => None,
@@ -31,7 +31,7 @@ impl Model {
 }
 
 /// The entire content of a read transaction.
-pub fn read_all(tx: &ReadTx) -> Model {
+pub(crate) fn read_all(tx: &ReadTx) -> Model {
     read_bucket(&tx.root())
 }
 
@@ -56,7 +56,7 @@ fn read_bucket(bucket: &Bucket<'_>) -> Model {
     model
 }
 
-pub fn open(disk: &DynDisk, page_size: usize, freelist_sync: bool) -> Db {
+pub(crate) fn open(disk: &DynDisk, page_size: usize, freelist_sync: bool) -> Db {
     let options = Options {
         page_size: Some(page_size),
         freelist_sync,
@@ -67,7 +67,7 @@ pub fn open(disk: &DynDisk, page_size: usize, freelist_sync: bool) -> Db {
 
 /// One operation of a write transaction.
 #[derive(Clone, Debug)]
-pub enum Op {
+pub(crate) enum Op {
     Put(Vec<Vec<u8>>, Vec<u8>, Vec<u8>),
     Delete(Vec<Vec<u8>>, Vec<u8>),
     Create(Vec<Vec<u8>>),
@@ -80,12 +80,12 @@ pub enum Op {
     Trim(Vec<Vec<u8>>, u32, u32),
 }
 
-pub fn append_key(n: u32) -> Vec<u8> {
+pub(crate) fn append_key(n: u32) -> Vec<u8> {
     format!("n{n:010}").into_bytes()
 }
 
 /// Applies the operation to the transaction and the model, and asserts that their results agree.
-pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
+pub(crate) fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
     fn names(path: &[Vec<u8>]) -> Vec<&[u8]> {
         path.iter().map(Vec::as_slice).collect()
     }
@@ -174,7 +174,7 @@ pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
 }
 
 /// Asserts that the consistency check passes, and that the content equals the model.
-pub fn assert_matches_model(db: &Db, model: &Model) {
+pub(crate) fn assert_matches_model(db: &Db, model: &Model) {
     let tx = db.begin_read();
     let report = tx.check();
     assert!(report.is_clean(), "{:?}", report.faults);
@@ -182,7 +182,7 @@ pub fn assert_matches_model(db: &Db, model: &Model) {
 }
 
 /// Reclaims until done. Panics if that takes too many steps.
-pub fn reclaim_all(db: &Db, max_pages: usize) {
+pub(crate) fn reclaim_all(db: &Db, max_pages: usize) {
     let steps = db.size() / db.page_size() as u64 / max_pages as u64 * 2 + 100;
     for _ in 0..steps {
         if db.reclaim(max_pages).unwrap().done {

@@ -1,7 +1,7 @@
 //! A gRPC test service with echoing, failing and streaming methods, and a handler for non-gRPC requests.
 #![allow(dead_code)] // Each test binary uses a subset.
 
-pub mod peer;
+pub(crate) mod peer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -15,18 +15,18 @@ use http2::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 
-pub const ECHO: MethodId = 0;
-pub const LATER: MethodId = 1;
-pub const FAIL: MethodId = 2;
-pub const HANG: MethodId = 3;
-pub const SIZE: MethodId = 4;
-pub const METADATA: MethodId = 5;
-pub const PARTIAL: MethodId = 6;
-pub const UNPROCESSED: MethodId = 7;
-pub const BIDI: MethodId = 10;
-pub const MANY: MethodId = 11;
-pub const COUNT: MethodId = 12;
-pub const STUCK: MethodId = 13;
+pub(crate) const ECHO: MethodId = 0;
+pub(crate) const LATER: MethodId = 1;
+pub(crate) const FAIL: MethodId = 2;
+pub(crate) const HANG: MethodId = 3;
+pub(crate) const SIZE: MethodId = 4;
+pub(crate) const METADATA: MethodId = 5;
+pub(crate) const PARTIAL: MethodId = 6;
+pub(crate) const UNPROCESSED: MethodId = 7;
+pub(crate) const BIDI: MethodId = 10;
+pub(crate) const MANY: MethodId = 11;
+pub(crate) const COUNT: MethodId = 12;
+pub(crate) const STUCK: MethodId = 13;
 
 const METHODS: [(&str, Route); 12] = [
     ("Echo", Route::Unary(ECHO)),
@@ -45,7 +45,7 @@ const METHODS: [(&str, Route); 12] = [
 
 /// The service `test.Toy`.
 #[derive(Default)]
-pub struct TestService {
+pub(crate) struct TestService {
     pub started: AtomicU64,
     pub handled: AtomicU64,
     pub last_code: AtomicI64,
@@ -75,11 +75,11 @@ impl Drop for Guard {
 }
 
 /// Bytes that depend on their offset, so that misplaced data is detected.
-pub fn pattern(len: usize) -> Vec<u8> {
+pub(crate) fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
 
-pub fn read_u32(message: &[u8], at: usize) -> usize {
+pub(crate) fn read_u32(message: &[u8], at: usize) -> usize {
     message
         .get(at..at + 4)
         .map_or(0, |bytes| u32::from_be_bytes(bytes.try_into().unwrap()) as usize)
@@ -195,7 +195,7 @@ impl Service for TestService {
 }
 
 /// Serves `/echo` (the request body), `/text` (the method and URI) and `/fields` (the request headers).
-pub struct TestEndpoints;
+pub(crate) struct TestEndpoints;
 
 impl HttpHandler for TestEndpoints {
     fn call(&self, _connection: &Connection, request: http::Request<Body>) -> BoxFuture<http::Response<Body>> {
@@ -215,14 +215,14 @@ impl HttpHandler for TestEndpoints {
 }
 
 /// Serves one connection in a new task.
-pub fn serve<IO>(io: IO, config: Config, service: &Arc<TestService>) -> tokio::task::JoinHandle<()>
+pub(crate) fn serve<IO>(io: IO, config: Config, service: &Arc<TestService>) -> tokio::task::JoinHandle<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     serve_until(io, config, service, std::future::pending())
 }
 
-pub fn serve_until<IO>(
+pub(crate) fn serve_until<IO>(
     io: IO,
     config: Config,
     service: &Arc<TestService>,
@@ -243,7 +243,7 @@ where
 }
 
 /// A message with gRPC's prefix.
-pub fn framed(message: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
     let mut out = vec![0];
     out.extend_from_slice(&(message.len() as u32).to_be_bytes());
     out.extend_from_slice(message);
@@ -251,7 +251,7 @@ pub fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 /// Splits a sequence of `framed` messages.
-pub fn unframed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn unframed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     while !bytes.is_empty() {
         let len = read_u32(bytes, 1);
@@ -262,9 +262,9 @@ pub fn unframed(mut bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// The client connection preface.
-pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut out = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     out.extend_from_slice(&[kind, flags]);
     out.extend_from_slice(&stream.to_be_bytes());

@@ -7,26 +7,26 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::{PREFACE, TestService, frame, serve};
 
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
-pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
-pub const PING: u8 = 6;
-pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const PRIORITY: u8 = 2;
+pub(crate) const RST_STREAM: u8 = 3;
+pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const PUSH_PROMISE: u8 = 5;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
-pub const PROTOCOL_ERROR: u32 = 1;
-pub const FLOW_CONTROL_ERROR: u32 = 3;
-pub const STREAM_CLOSED: u32 = 5;
-pub const FRAME_SIZE_ERROR: u32 = 6;
-pub const REFUSED_STREAM: u32 = 7;
-pub const COMPRESSION_ERROR: u32 = 9;
-pub const ENHANCE_YOUR_CALM: u32 = 11;
+pub(crate) const PROTOCOL_ERROR: u32 = 1;
+pub(crate) const FLOW_CONTROL_ERROR: u32 = 3;
+pub(crate) const STREAM_CLOSED: u32 = 5;
+pub(crate) const FRAME_SIZE_ERROR: u32 = 6;
+pub(crate) const REFUSED_STREAM: u32 = 7;
+pub(crate) const COMPRESSION_ERROR: u32 = 9;
+pub(crate) const ENHANCE_YOUR_CALM: u32 = 11;
 
-pub fn field(out: &mut Vec<u8>, name: &str, value: &str) {
+pub(crate) fn field(out: &mut Vec<u8>, name: &str, value: &str) {
     out.push(0);
     for text in [name, value] {
         assert!(text.len() < 127);
@@ -35,13 +35,13 @@ pub fn field(out: &mut Vec<u8>, name: &str, value: &str) {
     }
 }
 
-pub fn block(fields: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut out = Vec::new();
     fields.iter().for_each(|(name, value)| field(&mut out, name, value));
     out
 }
 
-pub fn grpc(path: &str) -> Vec<u8> {
+pub(crate) fn grpc(path: &str) -> Vec<u8> {
     block(&[
         (":method", "POST"),
         (":scheme", "http"),
@@ -52,12 +52,12 @@ pub fn grpc(path: &str) -> Vec<u8> {
     ])
 }
 
-pub fn get() -> Vec<u8> {
+pub(crate) fn get() -> Vec<u8> {
     block(&[(":method", "GET"), (":scheme", "http"), (":path", "/text"), (":authority", "x")])
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Frame {
+pub(crate) struct Frame {
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
@@ -65,40 +65,40 @@ pub struct Frame {
 }
 
 impl Frame {
-    pub fn code(&self) -> u32 {
+    pub(crate) fn code(&self) -> u32 {
         let at = if self.kind == GOAWAY { 4 } else { 0 };
         u32::from_be_bytes(self.payload[at..at + 4].try_into().unwrap())
     }
 }
 
 /// Sends arbitrary frames, valid or not.
-pub struct Peer {
+pub(crate) struct Peer {
     pub io: DuplexStream,
     pub service: Arc<TestService>,
 }
 
 impl Peer {
-    pub fn without_preface(config: Config) -> Peer {
+    pub(crate) fn without_preface(config: Config) -> Peer {
         let service = Arc::new(TestService::default());
         let (ours, theirs) = tokio::io::duplex(1 << 20);
         serve(ours, config, &service);
         Peer { io: theirs, service }
     }
 
-    pub async fn new(config: Config) -> Peer {
+    pub(crate) async fn new(config: Config) -> Peer {
         let mut peer = Peer::without_preface(config);
         peer.send(PREFACE).await;
         peer.send(&frame(SETTINGS, 0, 0, &[])).await;
         peer
     }
 
-    pub async fn send(&mut self, bytes: &[u8]) {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) {
         // Tests detect a closed connection by reading.
         let _ = self.io.write_all(bytes).await;
     }
 
     /// The next frame; `None` when the server has closed.
-    pub async fn next(&mut self) -> Option<Frame> {
+    pub(crate) async fn next(&mut self) -> Option<Frame> {
         let mut header = [0; 9];
         self.io.read_exact(&mut header).await.ok()?;
         let len = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
@@ -113,7 +113,7 @@ impl Peer {
     }
 
     /// Skips to the next frame of this type. Panics on an unexpected GOAWAY.
-    pub async fn find(&mut self, kind: u8) -> Frame {
+    pub(crate) async fn find(&mut self, kind: u8) -> Frame {
         loop {
             let frame = self.next().await.expect("a frame");
             assert!(frame.kind == kind || frame.kind != GOAWAY, "{frame:?}");
@@ -123,7 +123,7 @@ impl Peer {
         }
     }
 
-    pub async fn expect_goaway(mut self, code: u32) {
+    pub(crate) async fn expect_goaway(mut self, code: u32) {
         let mut last = None;
         while let Some(frame) = self.next().await {
             last = Some(frame);
@@ -137,13 +137,13 @@ impl Peer {
         );
     }
 
-    pub async fn expect_reset(mut self, stream: u32, code: u32) {
+    pub(crate) async fn expect_reset(mut self, stream: u32, code: u32) {
         let reset = self.find(RST_STREAM).await;
         assert_eq!((reset.stream, reset.code()), (stream, code));
         self.expect_alive().await;
     }
 
-    pub async fn expect_alive(&mut self) {
+    pub(crate) async fn expect_alive(&mut self) {
         self.send(&frame(PING, 0, 0, b"areuther")).await;
         loop {
             let ack = self.find(PING).await;
@@ -154,7 +154,7 @@ impl Peer {
     }
 }
 
-pub async fn goaway_after(frames: &[Vec<u8>], code: u32) {
+pub(crate) async fn goaway_after(frames: &[Vec<u8>], code: u32) {
     let mut peer = Peer::new(Config::default()).await;
     for frame in frames {
         peer.send(frame).await;
@@ -163,7 +163,7 @@ pub async fn goaway_after(frames: &[Vec<u8>], code: u32) {
     closed.await.expect("a GOAWAY");
 }
 
-pub async fn reset_after(frames: &[Vec<u8>], stream: u32, code: u32) {
+pub(crate) async fn reset_after(frames: &[Vec<u8>], stream: u32, code: u32) {
     let mut peer = Peer::new(Config::default()).await;
     for frame in frames {
         peer.send(frame).await;

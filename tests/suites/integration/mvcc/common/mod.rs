@@ -13,7 +13,7 @@ use world::sim::SimDisk;
 
 /// Keys by lease, and the lease of each key.
 #[derive(Default)]
-pub struct Lessor {
+pub(crate) struct Lessor {
     pub leases: BTreeMap<i64, BTreeSet<Bytes>>,
     pub keys: HashMap<Bytes, i64>,
 }
@@ -38,7 +38,7 @@ impl LeaseSink for Lessor {
     }
 }
 
-pub struct Member {
+pub(crate) struct Member {
     pub disk: SimDisk,
     pub backend: Backend,
     pub committer: Committer,
@@ -50,9 +50,9 @@ pub struct Member {
     pub attached: BTreeMap<Bytes, i64>,
 }
 
-pub const DB: &str = "/member/snap/db";
+pub(crate) const DB: &str = "/member/snap/db";
 
-pub fn options() -> Options {
+pub(crate) fn options() -> Options {
     Options {
         initial_map: 1 << 20,
         page_size: Some(4096),
@@ -60,7 +60,7 @@ pub fn options() -> Options {
     }
 }
 
-pub fn checksums() -> backend::Checksums {
+pub(crate) fn checksums() -> backend::Checksums {
     backend::Checksums {
         path: "/checksums".into(),
         header: mvcc::kv::header_checksum,
@@ -72,17 +72,17 @@ pub fn checksums() -> backend::Checksums {
 }
 
 impl Member {
-    pub fn new() -> Member {
+    pub(crate) fn new() -> Member {
         let disk = SimDisk::with_page_size(4096);
         disk.dyn_disk().create_dir_all(Path::new("/member/snap"), 0o700).unwrap();
         Member::open(disk, StoreOptions::default())
     }
 
-    pub fn open(disk: SimDisk, store: StoreOptions) -> Member {
+    pub(crate) fn open(disk: SimDisk, store: StoreOptions) -> Member {
         Member::open_with(disk, options(), store)
     }
 
-    pub fn open_with(disk: SimDisk, options: Options, store: StoreOptions) -> Member {
+    pub(crate) fn open_with(disk: SimDisk, options: Options, store: StoreOptions) -> Member {
         let (backend, committer) = Backend::open(&disk.dyn_disk(), Path::new(DB), options).unwrap();
         let mut attached = BTreeMap::new();
         let (store, writer) = Store::open(backend.clone(), store, &mut |lease, key| {
@@ -107,21 +107,21 @@ impl Member {
     }
 
     /// Ends the batch at the next Raft index.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.index += 1;
         self.writer.finish(RaftIndex(self.index), Term(2));
     }
 
-    pub fn run_compaction(&mut self, mut job: CompactJob) {
+    pub(crate) fn run_compaction(&mut self, mut job: CompactJob) {
         while job.step().unwrap() == Step::More {}
     }
 }
 
-pub fn data(path: &str) -> PathBuf {
+pub(crate) fn data(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../data").join(path)
 }
 
-pub fn gunzip(path: &str) -> Vec<u8> {
+pub(crate) fn gunzip(path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(data(path)).unwrap();
     flate2::read::GzDecoder::new(file).read_to_end(&mut bytes).unwrap();

@@ -6,10 +6,10 @@ use api::pb::etcdserverpb::request_op::Request;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-pub const LEASES: [i64; 2] = [5, 9];
+pub(crate) const LEASES: [i64; 2] = [5, 9];
 
 #[derive(Clone, Debug)]
-pub enum Op {
+pub(crate) enum Op {
     Put(pb::PutRequest),
     Delete(pb::DeleteRangeRequest),
     Range(pb::RangeRequest),
@@ -125,7 +125,7 @@ fn txn() -> impl Strategy<Value = pb::TxnRequest> {
         .prop_map(|(compare, success, failure)| make_txn(compare, success, failure))
 }
 
-pub fn make_txn(compare: Vec<pb::Compare>, success: Vec<Request>, failure: Vec<Request>) -> pb::TxnRequest {
+pub(crate) fn make_txn(compare: Vec<pb::Compare>, success: Vec<Request>, failure: Vec<Request>) -> pb::TxnRequest {
     let ops = |requests: Vec<Request>| requests.into_iter().map(|r| pb::RequestOp { request: Some(r) }).collect();
     pb::TxnRequest {
         compare,
@@ -134,7 +134,7 @@ pub fn make_txn(compare: Vec<pb::Compare>, success: Vec<Request>, failure: Vec<R
     }
 }
 
-pub fn op() -> impl Strategy<Value = Op> {
+pub(crate) fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         6 => put().prop_map(Op::Put),
         2 => delete().prop_map(Op::Delete),

@@ -8,38 +8,38 @@ use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::response_op::Response;
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
-use mvcc::{Store, gosort};
+use mvcc::Store;
 
-pub type Keys = BTreeMap<Bytes, KeyValue>;
+pub(crate) type Keys = BTreeMap<Bytes, KeyValue>;
 
-pub struct Reference {
+pub(crate) struct Reference {
     /// `history[r]` is the state at revision `r`; 0 is not used.
     pub history: Vec<Keys>,
     pub compacted: i64,
 }
 
 /// A transaction of the reference.
-pub struct ReferenceTxn<'r> {
+pub(crate) struct ReferenceTxn<'r> {
     reference: &'r Reference,
     pub now: Keys,
     pub changed: bool,
 }
 
-pub type ApiError = api::Error;
+pub(crate) type ApiError = api::Error;
 
 impl Reference {
-    pub fn new() -> Reference {
+    pub(crate) fn new() -> Reference {
         Reference {
             history: vec![Keys::new(), Keys::new()],
             compacted: -1,
         }
     }
 
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.history.len() as i64 - 1
     }
 
-    pub fn begin(&self) -> ReferenceTxn<'_> {
+    pub(crate) fn begin(&self) -> ReferenceTxn<'_> {
         ReferenceTxn {
             reference: self,
             now: self.history.last().unwrap().clone(),
@@ -47,7 +47,7 @@ impl Reference {
         }
     }
 
-    pub fn commit(&mut self, now: Keys, changed: bool) {
+    pub(crate) fn commit(&mut self, now: Keys, changed: bool) {
         if changed {
             self.history.push(now);
         }
@@ -70,11 +70,11 @@ fn header(revision: i64) -> Option<pb::ResponseHeader> {
 }
 
 impl ReferenceTxn<'_> {
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.reference.revision() + i64::from(self.changed)
     }
 
-    pub fn range(&self, r: &pb::RangeRequest) -> Result<pb::RangeResponse, ApiError> {
+    pub(crate) fn range(&self, r: &pb::RangeRequest) -> Result<pb::RangeResponse, ApiError> {
         if r.revision > self.revision() {
             return Err(ApiError::FutureRev);
         }
@@ -117,9 +117,9 @@ impl ReferenceTxn<'_> {
             _ => a.value < b.value,
         };
         if r.sort_order == 2 {
-            gosort::sort(&mut kvs, |a, b| below(b, a));
+            mvcc::go_sort(&mut kvs, |a, b| below(b, a));
         } else {
-            gosort::sort(&mut kvs, below);
+            mvcc::go_sort(&mut kvs, below);
         }
         if r.limit > 0 && kvs.len() as i64 > r.limit {
             kvs.truncate(r.limit as usize);
@@ -136,7 +136,7 @@ impl ReferenceTxn<'_> {
         })
     }
 
-    pub fn put(&mut self, r: &pb::PutRequest) -> pb::PutResponse {
+    pub(crate) fn put(&mut self, r: &pb::PutRequest) -> pb::PutResponse {
         let main = self.reference.revision() + 1;
         let before = self.now.get(&r.key).cloned();
         let kv = KeyValue {
@@ -155,7 +155,7 @@ impl ReferenceTxn<'_> {
         }
     }
 
-    pub fn delete(&mut self, r: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
+    pub(crate) fn delete(&mut self, r: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
         let deleted: Vec<KeyValue> = self
             .now
             .iter()
@@ -171,7 +171,7 @@ impl ReferenceTxn<'_> {
         }
     }
 
-    pub fn check_put(&self, r: &pb::PutRequest, deleted: bool, leases: &[i64]) -> Option<ApiError> {
+    pub(crate) fn check_put(&self, r: &pb::PutRequest, deleted: bool, leases: &[i64]) -> Option<ApiError> {
         if r.lease != 0 && !leases.contains(&r.lease) {
             return Some(ApiError::LeaseNotFound);
         }
@@ -274,7 +274,7 @@ impl ReferenceTxn<'_> {
         })
     }
 
-    pub fn txn(&mut self, t: &pb::TxnRequest, leases: &[i64]) -> Result<pb::TxnResponse, ApiError> {
+    pub(crate) fn txn(&mut self, t: &pb::TxnRequest, leases: &[i64]) -> Result<pb::TxnResponse, ApiError> {
         let mut path = Vec::new();
         self.path(t, &mut path);
         if !Store::is_read_only(t)

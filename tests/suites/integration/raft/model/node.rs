@@ -4,12 +4,11 @@ use std::collections::VecDeque;
 
 use api::pb::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Message, Snapshot, SnapshotMetadata};
 use prost::Message as _;
-use raft::conf_change::to_v2;
-use raft::{Config, MemoryStorage, RawNode, ReadState, Storage, StorageError};
+use raft::{Config, MemoryStorage, RawNode, ReadState, Storage, StorageError, to_v2};
 
 /// The state that survives a crash: the Raft log, the applied index, and the configuration at that index.
 #[derive(Clone)]
-pub struct Disk {
+pub(crate) struct Disk {
     pub log: MemoryStorage,
     pub applied: u64,
     pub members: ConfState,
@@ -44,7 +43,7 @@ impl Storage for Disk {
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub raft: RawNode<Disk>,
     config: Config,
     /// Pending `MsgStorageAppend` and `MsgStorageApply` messages, each queue in order.
@@ -54,7 +53,7 @@ pub struct Node {
 
 /// The output of one unit of work.
 #[derive(Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub messages: Vec<Message>,
     pub applied: Vec<Entry>,
     pub reads: Vec<ReadState>,
@@ -62,7 +61,7 @@ pub struct Outcome {
 }
 
 impl Node {
-    pub fn start(config: Config, disk: Disk) -> Node {
+    pub(crate) fn start(config: Config, disk: Disk) -> Node {
         Node {
             raft: RawNode::new(config.clone(), disk).expect("valid stored state"),
             config,
@@ -72,7 +71,7 @@ impl Node {
     }
 
     /// Crashes and restarts the node, losing unwritten state.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let mut disk = self.raft.storage().clone();
         // The stored commit index may lag, but applied entries were committed.
         let mut state = *disk.log.hard_state();
@@ -83,12 +82,12 @@ impl Node {
         *self = Node::start(self.config.clone(), disk);
     }
 
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.raft.has_ready() || !self.appends.is_empty() || !self.applies.is_empty()
     }
 
     /// Takes the next `Ready`, and queues its storage messages.
-    pub fn take_ready(&mut self) -> Outcome {
+    pub(crate) fn take_ready(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         if !self.raft.has_ready() {
             return outcome;
@@ -106,7 +105,7 @@ impl Node {
     }
 
     /// Performs the next queued append.
-    pub fn write(&mut self) -> Outcome {
+    pub(crate) fn write(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         let Some(mut work) = self.appends.pop_front() else {
             return outcome;
@@ -132,7 +131,7 @@ impl Node {
     }
 
     /// Applies the next entries.
-    pub fn apply(&mut self) -> Outcome {
+    pub(crate) fn apply(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         let Some(work) = self.applies.pop_front() else {
             return outcome;
@@ -171,7 +170,7 @@ impl Node {
     }
 
     /// Compacts all but the last `keep` applied entries.
-    pub fn compact(&mut self, keep: u64) {
+    pub(crate) fn compact(&mut self, keep: u64) {
         let disk = self.raft.storage_mut();
         let to = disk.applied.saturating_sub(keep);
         if disk.log.first_index().is_ok_and(|first| to >= first) {
@@ -179,7 +178,7 @@ impl Node {
         }
     }
 
-    pub fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.raft.storage().applied
     }
 }

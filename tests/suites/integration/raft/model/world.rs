@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-use ::world::Rng;
-use ::world::os::SplitMix;
+use ::world::{Rng, SplitMix};
 use api::pb::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
 use raft::{Config, MemoryStorage, Role};
@@ -13,7 +12,7 @@ use super::node::{Disk, Node, Outcome};
 
 /// Everything a run depends on.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     seed: u64,
     voters: u64,
     pre_vote: bool,
@@ -29,7 +28,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn derive(seed: u64) -> Options {
+    pub(crate) fn derive(seed: u64) -> Options {
         let mut rng = SplitMix(seed);
         Options {
             seed,
@@ -49,7 +48,7 @@ impl Options {
 
 /// Event counts, to detect a simulation that exercises nothing.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub(crate) struct Counts {
     leaders: u64,
     applied: u64,
     reads: u64,
@@ -59,7 +58,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub fn all_happened(&self) -> bool {
+    pub(crate) fn all_happened(&self) -> bool {
         [self.leaders, self.applied, self.reads, self.snapshots, self.restarts, self.changes]
             .iter()
             .all(|count| *count >= 30)
@@ -77,7 +76,7 @@ impl AddAssign for Counts {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     options: Options,
     rng: SplitMix,
     nodes: BTreeMap<u64, Node>,
@@ -97,7 +96,7 @@ pub struct World {
 const NODES: u64 = 6;
 
 impl World {
-    pub fn new(options: Options) -> World {
+    pub(crate) fn new(options: Options) -> World {
         let voters: Vec<u64> = (1..=options.voters).collect();
         let members = ConfState {
             voters,
@@ -124,7 +123,7 @@ impl World {
     }
 
     /// Performs one random action or fault, and checks election safety.
-    pub fn random_step(&mut self) {
+    pub(crate) fn random_step(&mut self) {
         let id = 1 + self.rng.below(NODES);
         match self.rng.below(100) {
             0..40 => self.deliver_random(),
@@ -289,7 +288,7 @@ impl World {
     }
 
     /// Stops injecting faults, and checks that every member applies a new proposal.
-    pub fn recover(&mut self) {
+    pub(crate) fn recover(&mut self) {
         const FINAL_PROPOSAL: &[u8] = b"at last";
         self.isolated = None;
         for round in 0..1000 {

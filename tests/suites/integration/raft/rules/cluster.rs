@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use api::pb::raftpb::{ConfChange, ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
 use prost::Message as _;
-use raft::conf_change::to_v2;
-use raft::{Config, MemoryStorage, RawNode, ReadState, Ready, Role, Storage};
+use raft::{Config, MemoryStorage, RawNode, ReadState, Ready, Role, Storage, to_v2};
 
-pub type Node = RawNode<MemoryStorage>;
+pub(crate) type Node = RawNode<MemoryStorage>;
 
-pub fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
+pub(crate) fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     Message {
         r#type: Some(kind as i32),
         from: Some(from),
@@ -20,7 +19,7 @@ pub fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     }
 }
 
-pub fn entry(term: u64, index: u64, data: &str) -> Entry {
+pub(crate) fn entry(term: u64, index: u64, data: &str) -> Entry {
     Entry {
         term: Some(term),
         index: Some(index),
@@ -29,7 +28,7 @@ pub fn entry(term: u64, index: u64, data: &str) -> Entry {
     }
 }
 
-pub fn members(voters: &[u64], learners: &[u64]) -> ConfState {
+pub(crate) fn members(voters: &[u64], learners: &[u64]) -> ConfState {
     ConfState {
         voters: voters.to_vec(),
         learners: learners.to_vec(),
@@ -38,7 +37,7 @@ pub fn members(voters: &[u64], learners: &[u64]) -> ConfState {
 }
 
 /// An empty storage with this configuration at index 0.
-pub fn storage(state: ConfState) -> MemoryStorage {
+pub(crate) fn storage(state: ConfState) -> MemoryStorage {
     let mut storage = MemoryStorage::new();
     let snapshot = Snapshot {
         metadata: Some(SnapshotMetadata {
@@ -52,7 +51,7 @@ pub fn storage(state: ConfState) -> MemoryStorage {
 }
 
 /// Settings without CheckQuorum and PreVote, so that only tests that enable them are affected.
-pub fn basic_config(id: u64) -> Config {
+pub(crate) fn basic_config(id: u64) -> Config {
     Config {
         check_quorum: false,
         pre_vote: false,
@@ -61,12 +60,12 @@ pub fn basic_config(id: u64) -> Config {
 }
 
 /// A node of a cluster of `voters`, with an empty Raft log.
-pub fn node(id: u64, voters: &[u64]) -> Node {
+pub(crate) fn node(id: u64, voters: &[u64]) -> Node {
     RawNode::new(basic_config(id), storage(members(voters, &[]))).expect("valid settings and storage")
 }
 
 /// Stores and applies one `Ready`. The caller delivers its messages.
-pub fn process_ready(node: &mut Node) -> Ready {
+pub(crate) fn process_ready(node: &mut Node) -> Ready {
     let ready = node.ready();
     let storage = node.storage_mut();
     if let Some(snapshot) = &ready.snapshot {
@@ -90,7 +89,7 @@ pub fn process_ready(node: &mut Node) -> Ready {
 }
 
 /// Calls [`process_ready`] until the node is idle, and returns all messages.
-pub fn drain_ready(node: &mut Node) -> Vec<Message> {
+pub(crate) fn drain_ready(node: &mut Node) -> Vec<Message> {
     let mut messages = Vec::new();
     while node.has_ready() {
         messages.extend(process_ready(node).messages);
@@ -98,7 +97,7 @@ pub fn drain_ready(node: &mut Node) -> Vec<Message> {
     messages
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     /// The data that each node has applied, without empty entries and configuration changes.
     pub applied: BTreeMap<u64, Vec<String>>,
@@ -112,16 +111,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(size: u64) -> Cluster {
+    pub(crate) fn new(size: u64) -> Cluster {
         Cluster::with_config(size, |_| {})
     }
 
-    pub fn with_config(size: u64, tweak: impl Fn(&mut Config)) -> Cluster {
+    pub(crate) fn with_config(size: u64, tweak: impl Fn(&mut Config)) -> Cluster {
         let voters: Vec<u64> = (1..=size).collect();
         Cluster::with_conf_state(&members(&voters, &[]), tweak)
     }
 
-    pub fn with_conf_state(state: &ConfState, tweak: impl Fn(&mut Config)) -> Cluster {
+    pub(crate) fn with_conf_state(state: &ConfState, tweak: impl Fn(&mut Config)) -> Cluster {
         let mut cluster = Cluster {
             nodes: BTreeMap::new(),
             applied: BTreeMap::new(),
@@ -138,18 +137,18 @@ impl Cluster {
         cluster
     }
 
-    pub fn add(&mut self, config: Config, storage: MemoryStorage) {
+    pub(crate) fn add(&mut self, config: Config, storage: MemoryStorage) {
         let id = config.id;
         self.nodes
             .insert(id, RawNode::new(config, storage).expect("valid settings and storage"));
     }
 
-    pub fn node(&mut self, id: u64) -> &mut Node {
+    pub(crate) fn node(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).expect("a node of the cluster")
     }
 
     /// Processes every node's pending `Ready`, and queues the messages. Returns whether there was any.
-    pub fn process_all_ready(&mut self) -> bool {
+    pub(crate) fn process_all_ready(&mut self) -> bool {
         let mut any = false;
         for (id, node) in &mut self.nodes {
             while node.has_ready() {
@@ -176,7 +175,7 @@ impl Cluster {
     }
 
     /// Processes work and delivers messages until the cluster is idle.
-    pub fn stabilize(&mut self) {
+    pub(crate) fn stabilize(&mut self) {
         while self.process_all_ready() || !self.network.is_empty() {
             for message in std::mem::take(&mut self.network) {
                 if self.is_deliverable(&message)
@@ -190,63 +189,63 @@ impl Cluster {
     }
 
     /// Makes `id` campaign, and asserts that it wins.
-    pub fn elect(&mut self, id: u64) {
+    pub(crate) fn elect(&mut self, id: u64) {
         self.node(id).campaign().expect("campaign cannot fail");
         self.stabilize();
         assert_eq!(self.role(id), Role::Leader, "{id} was elected");
     }
 
-    pub fn propose(&mut self, id: u64, text: &str) {
+    pub(crate) fn propose(&mut self, id: u64, text: &str) {
         self.node(id)
             .propose(Bytes::copy_from_slice(text.as_bytes()))
             .expect("there is a leader");
         self.stabilize();
     }
 
-    pub fn tick(&mut self, id: u64, ticks: u64) {
+    pub(crate) fn tick(&mut self, id: u64, ticks: u64) {
         for _ in 0..ticks {
             self.node(id).tick();
         }
         self.stabilize();
     }
 
-    pub fn role(&self, id: u64) -> Role {
+    pub(crate) fn role(&self, id: u64) -> Role {
         self.nodes[&id].basic_status().soft_state.role
     }
 
-    pub fn lead(&self, id: u64) -> u64 {
+    pub(crate) fn lead(&self, id: u64) -> u64 {
         self.nodes[&id].basic_status().soft_state.lead
     }
 
-    pub fn term(&self, id: u64) -> u64 {
+    pub(crate) fn term(&self, id: u64) -> u64 {
         self.nodes[&id].basic_status().hard_state.term()
     }
 
-    pub fn commit(&self, id: u64) -> u64 {
+    pub(crate) fn commit(&self, id: u64) -> u64 {
         self.nodes[&id].basic_status().hard_state.commit()
     }
 
     /// The terms of the stored entries.
-    pub fn terms(&self, id: u64) -> Vec<u64> {
+    pub(crate) fn terms(&self, id: u64) -> Vec<u64> {
         let storage = self.nodes[&id].storage();
         let (first, last) = (storage.first_index().expect("known"), storage.last_index().expect("known"));
         (first..=last).map(|index| storage.term(index).expect("stored")).collect()
     }
 
     /// Partitions `id` from all other nodes.
-    pub fn isolate(&mut self, id: u64) {
+    pub(crate) fn isolate(&mut self, id: u64) {
         for other in self.nodes.keys().filter(|other| **other != id) {
             self.blocked_links.insert((id, *other));
             self.blocked_links.insert((*other, id));
         }
     }
 
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.blocked_links.clear();
         self.dropped_types.clear();
     }
 
-    pub fn drop_messages(&mut self, kind: MessageType) {
+    pub(crate) fn drop_messages(&mut self, kind: MessageType) {
         self.dropped_types.insert(kind as i32);
     }
 }

@@ -2,8 +2,7 @@
 
 use api::pb::raftpb::{Message, MessageType};
 use bytes::Bytes;
-use raft::progress::ProgressState;
-use raft::{NO_LIMIT, RawNode, StepError};
+use raft::{NO_LIMIT, ProgressState, RawNode, StepError};
 
 use super::cluster::{Cluster, Node, basic_config, drain_ready, members, message, process_ready, storage};
 

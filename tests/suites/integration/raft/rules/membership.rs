@@ -156,7 +156,7 @@ fn removed_candidate_drops_proposals_after_winning() {
     cluster.node(3).campaign().expect("campaign cannot fail");
     cluster.stabilize();
     assert_eq!(cluster.role(3), Role::Candidate);
-    let removal = raft::conf_change::to_v2(&change(ConfChangeType::ConfChangeRemoveNode, 3));
+    let removal = raft::to_v2(&change(ConfChangeType::ConfChangeRemoveNode, 3));
     cluster.node(3).apply_conf_change(&removal).expect("a valid change");
     cluster.heal();
     let term = cluster.term(3);

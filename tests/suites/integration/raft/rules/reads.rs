@@ -189,7 +189,7 @@ fn removed_leader_needs_confirmation_from_the_remaining_voter() {
     let mut cluster = Cluster::new(2);
     cluster.elect(1);
     cluster.propose(1, "x");
-    let removal = raft::conf_change::to_v2(&api::pb::raftpb::ConfChange {
+    let removal = raft::to_v2(&api::pb::raftpb::ConfChange {
         r#type: Some(api::pb::raftpb::ConfChangeType::ConfChangeRemoveNode as i32),
         node_id: Some(1),
         ..Default::default()

@@ -1,8 +1,7 @@
 //! Log replication and the commit rules.
 
 use api::pb::raftpb::{HardState, Message, MessageType};
-use raft::progress::ProgressState;
-use raft::{MemoryStorage, RawNode, Role};
+use raft::{MemoryStorage, ProgressState, RawNode, Role};
 
 use super::cluster::{Cluster, Node, basic_config, drain_ready, entry, members, message, process_ready, storage};
 

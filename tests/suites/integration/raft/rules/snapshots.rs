@@ -2,8 +2,7 @@
 
 use api::pb::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
-use raft::progress::ProgressState;
-use raft::{RawNode, StepError, Storage};
+use raft::{ProgressState, RawNode, StepError, Storage};
 
 use super::cluster::{Cluster, basic_config, drain_ready, members, message, node, storage};
 

@@ -2,26 +2,25 @@
 
 use std::fmt::Write;
 
-use raft::conf_change::{Changer, parse_changes};
-use raft::progress::Tracker;
+use raft::{Changer, Tracker, parse_changes};
 
 use super::datadriven::Case;
 
-pub struct Environment {
+pub(crate) struct Environment {
     tracker: Tracker,
     /// Increments with each command, so that a member's `next` shows when it was added.
     last_index: u64,
 }
 
 impl Environment {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Environment {
             tracker: Tracker::new(10, 0),
             last_index: 0,
         }
     }
 
-    pub fn handle(&mut self, case: &Case) -> String {
+    pub(crate) fn handle(&mut self, case: &Case) -> String {
         let changes = parse_changes(&case.input).unwrap_or_else(|error| panic!("line {}: {error}", case.line));
         let changer = Changer {
             tracker: &self.tracker,

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 /// One directive and its expected output.
-pub struct Case {
+pub(crate) struct Case {
     /// The directive's line number, starting at 1.
     pub line: usize,
     pub command: String,
@@ -22,32 +22,32 @@ pub struct Case {
 
 /// `key`, `key=value` or `key=(value, value)`.
 #[derive(Debug)]
-pub struct Arg {
+pub(crate) struct Arg {
     pub key: String,
     pub values: Vec<String>,
 }
 
 impl Arg {
-    pub fn value<T: FromStr>(&self) -> T {
+    pub(crate) fn value<T: FromStr>(&self) -> T {
         let [value] = self.values.as_slice() else {
             panic!("{} takes one value, not {:?}", self.key, self.values);
         };
         parse(value)
     }
 
-    pub fn list<T: FromStr>(&self) -> Vec<T> {
+    pub(crate) fn list<T: FromStr>(&self) -> Vec<T> {
         self.values.iter().map(|value| parse(value)).collect()
     }
 }
 
 /// Parses a script argument. Panics if it is invalid, because scripts are trusted test data.
-pub fn parse<T: FromStr>(text: &str) -> T {
+pub(crate) fn parse<T: FromStr>(text: &str) -> T {
     text.parse().unwrap_or_else(|_| panic!("can't read {text:?} in a script"))
 }
 
 impl Case {
     /// Parses the key of the argument at position `nth`.
-    pub fn key<T: FromStr>(&self, nth: usize) -> T {
+    pub(crate) fn key<T: FromStr>(&self, nth: usize) -> T {
         parse(
             &self
                 .args
@@ -58,7 +58,7 @@ impl Case {
     }
 
     /// All arguments without values.
-    pub fn keys<T: FromStr>(&self) -> Vec<T> {
+    pub(crate) fn keys<T: FromStr>(&self) -> Vec<T> {
         self.args
             .iter()
             .filter(|arg| arg.values.is_empty())
@@ -66,13 +66,13 @@ impl Case {
             .collect()
     }
 
-    pub fn arg(&self, key: &str) -> Option<&Arg> {
+    pub(crate) fn arg(&self, key: &str) -> Option<&Arg> {
         self.args.iter().find(|arg| arg.key == key)
     }
 }
 
 /// Reads a whole script.
-pub fn read(file: &Path) -> Vec<Case> {
+pub(crate) fn read(file: &Path) -> Vec<Case> {
     let text = std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     let lines: Vec<&str> = text.lines().collect();
     let mut cases = Vec::new();
@@ -164,7 +164,7 @@ fn parse_directive(text: &str) -> (String, Vec<Arg>) {
 }
 
 /// Runs a script. `handle` returns each case's output. Returns a report for every case whose output differs.
-pub fn run(file: &Path, mut handle: impl FnMut(&Case) -> String) -> Vec<String> {
+pub(crate) fn run(file: &Path, mut handle: impl FnMut(&Case) -> String) -> Vec<String> {
     let cases = read(file);
     assert!(!cases.is_empty(), "{} holds no case", file.display());
     let mut mismatches = Vec::new();

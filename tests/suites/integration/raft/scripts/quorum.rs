@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use raft::quorum::{Joint, Majority, ShownIndex};
+use raft::{Joint, Majority, ShownIndex};
 
 use super::datadriven::{Case, parse};
 
-pub fn handle(case: &Case) -> String {
+pub(crate) fn handle(case: &Case) -> String {
     let voters = |key: &str| -> Option<Vec<u64>> {
         let values = &case.arg(key)?.values;
         Some(values.iter().filter(|value| *value != "zero").map(|value| parse(value)).collect())

@@ -6,10 +6,10 @@ use std::collections::HashSet;
 use sim::checkers::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Revision, Seen, Value};
 
 /// SplitMix64, so that a seed determines a history.
-pub struct Rng(pub u64);
+pub(crate) struct Rng(pub u64);
 
 impl Rng {
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -17,17 +17,17 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    pub fn one_in(&mut self, n: u64) -> bool {
+    pub(crate) fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 }
 
 /// The parameters of a history.
-pub struct Shape {
+pub(crate) struct Shape {
     pub operations: usize,
     pub clients: u32,
     pub keys: u32,
@@ -88,7 +88,7 @@ impl Store {
 }
 
 /// A linearizable history. Values are unique unless `values` bounds them.
-pub fn history(rng: &mut Rng, shape: &Shape, values: Option<u64>) -> Vec<Operation> {
+pub(crate) fn history(rng: &mut Rng, shape: &Shape, values: Option<u64>) -> Vec<Operation> {
     let mut store = Store {
         keys: vec![None; shape.keys as usize],
         revision: 1,

@@ -8,7 +8,7 @@ use sim::checkers::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Re
 
 use super::generate::{Rng, Shape, history};
 
-pub fn operation(client: u32, call: Nanos, action: Action, done: Option<(Nanos, KeyResponse)>) -> Operation {
+pub(crate) fn operation(client: u32, call: Nanos, action: Action, done: Option<(Nanos, KeyResponse)>) -> Operation {
     Operation {
         client,
         key: Key(1),
@@ -18,7 +18,7 @@ pub fn operation(client: u32, call: Nanos, action: Action, done: Option<(Nanos, 
     }
 }
 
-pub fn put(client: u32, call: Nanos, at: Nanos, value: u64, revision: Revision) -> Operation {
+pub(crate) fn put(client: u32, call: Nanos, at: Nanos, value: u64, revision: Revision) -> Operation {
     operation(client, call, Action::Put(Value(value)), Some((at, KeyResponse::Put { revision })))
 }
 
@@ -26,14 +26,14 @@ fn timed_out_put(client: u32, call: Nanos, value: u64) -> Operation {
     operation(client, call, Action::Put(Value(value)), None)
 }
 
-pub fn seen(value: u64, mod_revision: Revision) -> Option<Seen> {
+pub(crate) fn seen(value: u64, mod_revision: Revision) -> Option<Seen> {
     Some(Seen {
         value: Value(value),
         mod_revision,
     })
 }
 
-pub fn get(client: u32, call: Nanos, at: Nanos, seen: Option<Seen>) -> Operation {
+pub(crate) fn get(client: u32, call: Nanos, at: Nanos, seen: Option<Seen>) -> Operation {
     let revision = seen.map_or(1, |seen| seen.mod_revision);
     operation(client, call, Action::Get, Some((at, KeyResponse::Got { seen, revision })))
 }

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lifecycle::bootstrap::{self, Config};
+use lifecycle::Config;
 use sim::cluster::{Operations, Report, Settings, run};
 use sim::recovery::exemption;
-use world::recovery::RecoveryPath;
+use world::RecoveryPath;
 use world::sim::{Fault, SimDisk};
 
 fn run_passing_seeds(seeds: std::ops::Range<u64>, settings: &Settings) -> Report {
@@ -320,7 +320,7 @@ fn leases_outlive_a_slow_catch_up() {
 #[test]
 fn data_dir_survives_power_cut_after_killed_first_start() {
     let config = Config::single("m0", PathBuf::from("/var/data"), "http://10.0.0.1:2380", "http://10.0.0.1:2379");
-    let open = |disk: &SimDisk| bootstrap::open(&disk.dyn_disk(), &config, Duration::ZERO, 1);
+    let open = |disk: &SimDisk| lifecycle::open(&disk.dyn_disk(), &config, Duration::ZERO, 1);
     let intact = SimDisk::new();
     open(&intact).expect("starts");
     for at in 1..=intact.calls() {
@@ -332,7 +332,7 @@ fn data_dir_survives_power_cut_after_killed_first_start() {
         open(&disk).unwrap_or_else(|error| panic!("call {at}: {error}"));
         let disk = disk.crash_losing_all();
         assert!(
-            bootstrap::has_log(&disk.dyn_disk(), &config).expect("reads"),
+            lifecycle::has_log(&disk.dyn_disk(), &config).expect("reads"),
             "killed in call {at}: the WAL is lost"
         );
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use world::sim::SimDisk;
 use world::{Disk, DynDisk, OpenMode};
 
-pub fn fixture_dir(kind: &str) -> PathBuf {
+pub(crate) fn fixture_dir(kind: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../data/fixtures").join(kind)
 }
 
@@ -21,13 +21,13 @@ fn gunzip(path: &Path) -> Vec<u8> {
 }
 
 /// The data directories of one recorded member or cluster.
-pub struct Fixture {
+pub(crate) struct Fixture {
     pub disk: SimDisk,
     pub dyn_disk: DynDisk,
 }
 
 /// Unpacks `<name>.tar.gz`; paths begin at `/member` or `/m1/member`.
-pub fn unpack(name: &str) -> Fixture {
+pub(crate) fn unpack(name: &str) -> Fixture {
     let disk = SimDisk::new();
     let content = gunzip(&fixture_dir("wal").join(format!("{name}.tar.gz")));
     for entry in tar::Archive::new(&content[..]).entries().unwrap() {
@@ -53,11 +53,11 @@ pub fn unpack(name: &str) -> Fixture {
 
 /// Caches the last unpacked fixture, because the golden files of a cluster's members are consecutive.
 #[derive(Default)]
-pub struct FixtureCache(Option<(String, Fixture)>);
+pub(crate) struct FixtureCache(Option<(String, Fixture)>);
 
 impl FixtureCache {
     /// Not for tests that change the disk.
-    pub fn get(&mut self, name: &str) -> &Fixture {
+    pub(crate) fn get(&mut self, name: &str) -> &Fixture {
         if self.0.as_ref().is_none_or(|(last, _)| last != name) {
             self.0 = None;
         }
@@ -66,7 +66,7 @@ impl FixtureCache {
 }
 
 /// The expected dump of one member's files. `name` is the fixture, and `member` the member's directory in it.
-pub struct GoldenFile {
+pub(crate) struct GoldenFile {
     pub label: String,
     pub name: String,
     pub member: PathBuf,
@@ -74,7 +74,7 @@ pub struct GoldenFile {
 }
 
 /// Loads all `<fixture>[.mN].jsonl.gz` files of a `kind`, which is `wal` or `snap`.
-pub fn golden_files(kind: &str) -> Vec<GoldenFile> {
+pub(crate) fn golden_files(kind: &str) -> Vec<GoldenFile> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(fixture_dir(kind)).unwrap() {
         let path = entry.unwrap().path();
@@ -109,7 +109,7 @@ pub fn golden_files(kind: &str) -> Vec<GoldenFile> {
 }
 
 /// `expect.json`.
-pub fn expectations() -> serde_json::Map<String, Value> {
+pub(crate) fn expectations() -> serde_json::Map<String, Value> {
     let text = std::fs::read(fixture_dir("wal").join("expect.json")).unwrap();
     let Value::Object(map) = serde_json::from_slice(&text).unwrap() else {
         panic!("expect.json is an object");
@@ -117,16 +117,16 @@ pub fn expectations() -> serde_json::Map<String, Value> {
     map
 }
 
-pub fn hex(value: &Value) -> u64 {
+pub(crate) fn hex(value: &Value) -> u64 {
     u64::from_str_radix(value.as_str().unwrap(), 16).unwrap()
 }
 
 /// Panics unless `value` is an unsigned JSON integer.
-pub fn num(value: &Value) -> u64 {
+pub(crate) fn num(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("{value} is a number"))
 }
 
-pub fn sha256(bytes: &[u8]) -> String {
+pub(crate) fn sha256(bytes: &[u8]) -> String {
     use sha2::Digest;
     sha2::Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
 }

@@ -1,7 +1,7 @@
 //! A returning member gets compacted entries from the WAL, unless a snapshot costs less.
 
 use super::*;
-use crate::wal_extent::WalExtent;
+use crate::progress::WalExtent;
 
 pub(super) const LEADER: usize = 0;
 pub(super) const ABSENT: usize = 2;
@@ -58,7 +58,7 @@ fn miss_uncompacted_writes(mut cluster: TestCluster, database_bytes: u64) -> Tes
         )
     };
     let segments = (0..=last / 10).map(segment).collect();
-    *leader.progress.wal_extent.lock() = WalExtent { segments, database_bytes };
+    *leader.progress.wal.extent.lock() = WalExtent { segments, database_bytes };
     cluster
 }
 
@@ -162,7 +162,7 @@ fn an_initial_member_publishes_its_urls_only_after_it_has_followed() {
     };
     let mut proposal = message(raftpb::MessageType::MsgProp);
     proposal.entries.push(raftpb::Entry {
-        data: Some(crate::propose::wrap(
+        data: Some(crate::propose::wrap_request(
             &Default::default(),
             crate::propose::Body::ClusterMemberAttrSet,
             &[],
@@ -209,7 +209,7 @@ fn the_wal_is_kept_for_an_absent_member_up_to_the_size_of_the_database() {
 fn the_wal_of_an_absent_member_yields_to_free_space_at_once() {
     let mut cluster = miss_writes(led_by(LEADER), LARGE);
     (0..cluster.members[LEADER].intervals.purge).for_each(|_| cluster.tick());
-    cluster.members[LEADER].progress.note_wal_space(1 << 30, 1 << 40);
+    cluster.members[LEADER].progress.wal.note_disk(1 << 30, 1 << 40);
     (0..3).for_each(|_| cluster.tick());
     assert_eq!((cluster.purges[LEADER], cluster.members[LEADER].wal_needed_from()), (2, None));
 }

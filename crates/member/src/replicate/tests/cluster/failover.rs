@@ -150,7 +150,7 @@ fn a_silent_leader_costs_one_election_timeout() {
 #[test]
 fn one_followers_bad_link_deposes_no_leader() {
     let mut cluster = new_cluster(3, |_| ());
-    let (term, changes) = (cluster.members[0].term(), cluster.members[0].progress.leader_changes());
+    let (term, changes) = (cluster.members[0].term(), cluster.members[0].progress.counters.leader_changes.get());
     for _ in 0..50 {
         cluster.step(0, Input::PeerGone(MemberId(3)));
         cluster.step(1, Input::PeerGone(MemberId(1)));
@@ -158,7 +158,7 @@ fn one_followers_bad_link_deposes_no_leader() {
     }
     assert_eq!((cluster.leaders(), cluster.members[0].term()), (vec![3; 3], term));
     assert_eq!(
-        (cluster.members[0].progress.leader_changes(), cluster.elections.len()),
+        (cluster.members[0].progress.counters.leader_changes.get(), cluster.elections.len()),
         (changes, 0)
     );
 }
@@ -207,7 +207,7 @@ fn a_lost_write_is_retried_and_its_late_first_attempt_is_dropped() {
     cluster.step(1, Input::Unsent(late));
     cluster.tick();
     assert!((0..3).all(|at| cluster.ids(at) == [7]));
-    assert_eq!(cluster.members[1].progress.write_retries(), 1);
+    assert_eq!(cluster.members[1].progress.counters.write_retries.get(), 1);
 }
 
 #[test]
@@ -217,7 +217,10 @@ fn a_write_that_the_new_leader_inherits_is_not_retried() {
     cluster.step(1, write(7));
     cluster.lost = None;
     cluster.kill_leader();
-    assert_eq!((cluster.ids(1), cluster.members[1].progress.write_retries()), (vec![7], 0));
+    assert_eq!(
+        (cluster.ids(1), cluster.members[1].progress.counters.write_retries.get()),
+        (vec![7], 0)
+    );
 }
 
 #[test]
@@ -321,7 +324,7 @@ fn a_cancelled_request_that_waits_for_a_leader_is_never_proposed() {
     cluster.tick();
     let ids = cluster.applied[0]
         .iter()
-        .map(|data| crate::request::decode(data.clone()).unwrap().id);
+        .map(|data| crate::request::decode_request(data.clone()).unwrap().id);
     assert_eq!(ids.collect::<Vec<_>>(), [2]);
 }
 

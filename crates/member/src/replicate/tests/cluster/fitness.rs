@@ -4,15 +4,15 @@ use api::pb::etcdserverpb::RequestHeader;
 
 use super::*;
 use crate::admission::{Content, Origin, Submission};
-use crate::fitness::{Cause, Delays, Settings, TransferCause, Verdict, successor_wait};
+use crate::fitness::{Cause, Delays, FitnessSettings, TransferCause, Verdict, successor_wait};
 use crate::propose::Body;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(10);
-pub(super) const DEFAULT: Option<Settings> = with_priority(50);
+pub(super) const DEFAULT: Option<FitnessSettings> = with_priority(50);
 
-const fn with_priority(priority: u32) -> Option<Settings> {
-    Some(Settings {
+const fn with_priority(priority: u32) -> Option<FitnessSettings> {
+    Some(FitnessSettings {
         steps_aside: true,
         priority,
         delays: Delays::DEFAULT,
@@ -50,7 +50,7 @@ impl Gray {
 
 impl TestCluster {
     /// `None` stands for etcd.
-    fn with_fitness(settings: &[Option<Settings>]) -> TestCluster {
+    fn with_fitness(settings: &[Option<FitnessSettings>]) -> TestCluster {
         let mut cluster = TestCluster::new(settings.len() as u64);
         for (at, own) in settings.iter().enumerate() {
             // All entries stay in memory, because nothing here serves reads of the WAL.
@@ -125,7 +125,7 @@ impl TestCluster {
     }
 
     fn verdicts(&self) -> Vec<Verdict> {
-        self.members.iter().map(|member| member.progress.verdict()).collect()
+        self.members.iter().map(|member| member.progress.condition.verdict()).collect()
     }
 
     /// The position of the leader of the latest term.
@@ -423,7 +423,7 @@ fn an_idle_cluster_without_a_suspect_disk_does_not_sync() {
 #[test]
 fn a_leader_that_waits_for_a_cpu_steps_aside() {
     let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
-    cluster.members[0].progress.note_scheduling_delay(SECOND / 20);
+    cluster.members[0].progress.condition.note_scheduling_delay(SECOND / 20);
     cluster.run(25 * SECOND);
     assert_eq!(
         (cluster.verdicts()[0], cluster.causes()),
@@ -471,7 +471,7 @@ fn a_member_of_unknown_status_triggers_nothing() {
 
 #[test]
 fn only_priorities_move_the_leader_without_the_feature_gate() {
-    let off = |priority| with_priority(priority).map(|on| Settings { steps_aside: false, ..on });
+    let off = |priority| with_priority(priority).map(|on| FitnessSettings { steps_aside: false, ..on });
     let mut cluster = TestCluster::with_fitness(&[off(50); 3]);
     cluster.gray.cut = vec![(0, 2), (2, 0)];
     cluster.run(60 * SECOND);

@@ -183,9 +183,9 @@ fn the_failure_of_a_transfer_from_an_earlier_term_starts_no_further_one() {
 #[test]
 fn the_wal_is_not_kept_on_a_disk_that_is_short_of_space() {
     let (mut cluster, leader, _) = sending_snapshot(u64::MAX);
-    cluster.members[leader].progress.note_wal_space(3 << 30, 1 << 40);
+    cluster.members[leader].progress.wal.note_disk(3 << 30, 1 << 40);
     assert_eq!(purges_after(&mut cluster, leader, 2), 0);
-    cluster.members[leader].progress.note_wal_space(1 << 30, 1 << 40);
+    cluster.members[leader].progress.wal.note_disk(1 << 30, 1 << 40);
     cluster.tick();
     assert_eq!(cluster.purges[leader], 1);
     assert_eq!(purges_after(&mut cluster, leader, 2), 3);

@@ -8,8 +8,7 @@ mod work;
 
 use api::pb::raftpb::{ConfChange, ConfChangeTransition, ConfChangeV2, Message};
 use bytes::Bytes;
-use raft::conf_change::parse_changes;
-use raft::{NO_LIMIT, Storage, describe};
+use raft::{NO_LIMIT, Storage, describe, parse_changes};
 
 use crate::raft::scripts::datadriven::Case;
 use nodes::Node;
@@ -19,7 +18,7 @@ use output::Output;
 type NodeIndex = usize;
 
 #[derive(Default)]
-pub struct Environment {
+pub(crate) struct Environment {
     nodes: Vec<Node>,
     /// Messages in flight, in the order in which they were sent.
     messages: Vec<Message>,
@@ -27,7 +26,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    pub fn handle(&mut self, case: &Case) -> String {
+    pub(crate) fn handle(&mut self, case: &Case) -> String {
         let _ = self.output.take();
         if let Err(error) = self.command(case) {
             // Errors are shown at every log level.

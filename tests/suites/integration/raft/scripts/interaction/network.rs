@@ -8,7 +8,7 @@ use crate::raft::scripts::datadriven::Case;
 
 /// Selects the messages to `id` for delivery, or for dropping. Local messages are never dropped.
 #[derive(Clone, Copy)]
-pub struct Recipient {
+pub(crate) struct Recipient {
     pub id: u64,
     pub drop: bool,
 }
@@ -26,7 +26,7 @@ fn is_local(message: &Message) -> bool {
 
 impl Environment {
     /// `deliver-msgs 1 2 drop=(3,4) type=MsgApp`
-    pub fn deliver_messages(&mut self, case: &Case) -> Result<(), String> {
+    pub(crate) fn deliver_messages(&mut self, case: &Case) -> Result<(), String> {
         let mut recipients: Vec<Recipient> = case.keys().into_iter().map(|id| Recipient { id, drop: false }).collect();
         if let Some(dropped) = case.arg("drop") {
             for id in dropped.list() {
@@ -73,7 +73,7 @@ impl Environment {
 
     /// `stabilize 1 2 log-level=none`: processes `Ready`, messages and storage work until the nodes are idle. Without
     /// IDs, it covers all nodes.
-    pub fn stabilize_named(&mut self, case: &Case) -> Result<(), String> {
+    pub(crate) fn stabilize_named(&mut self, case: &Case) -> Result<(), String> {
         let before = self.output.threshold();
         if let Some(level) = case.arg("log-level") {
             self.output.set_level(&level.value::<String>())?;
@@ -133,7 +133,7 @@ impl Environment {
     }
 
     /// `send-snapshot 1 3`: queues a snapshot from node 1 to node 3.
-    pub fn send_snapshot(&mut self, case: &Case) -> Result<(), String> {
+    pub(crate) fn send_snapshot(&mut self, case: &Case) -> Result<(), String> {
         let (from, to): (usize, u64) = (case.key(0), case.key(1));
         let sender = &self.nodes[from - 1].raw;
         let message = Message {

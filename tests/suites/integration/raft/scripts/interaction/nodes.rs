@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use api::pb::raftpb::{ConfState, Entry, EntryType, HardState, Message, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
-use raft::conf_change::to_v2;
-use raft::{Config, MemoryStorage, NO_LIMIT, RawNode, ReadOnlyOption, Storage, StorageError};
+use raft::{Config, MemoryStorage, NO_LIMIT, RawNode, ReadOnlyOption, Storage, StorageError, to_v2};
 
 use super::{Environment, NodeIndex};
 use crate::raft::scripts::datadriven::Case;
 
 /// A node, and the queues of its append and apply threads.
-pub struct Node {
+pub(crate) struct Node {
     pub raw: RawNode<ScriptStorage>,
     pub config: Config,
     pub append_work: VecDeque<Message>,
@@ -21,7 +20,7 @@ pub struct Node {
 }
 
 /// An in-memory storage whose snapshot is always the application's latest state.
-pub struct ScriptStorage {
+pub(crate) struct ScriptStorage {
     pub memory: MemoryStorage,
     /// The application's state after each entry applied.
     pub history: Vec<Snapshot>,
@@ -33,7 +32,7 @@ impl ScriptStorage {
     }
 
     /// The work of the append thread.
-    pub fn append(
+    pub(crate) fn append(
         &mut self,
         state: Option<HardState>,
         snapshot: Option<Snapshot>,
@@ -81,7 +80,7 @@ impl Storage for ScriptStorage {
 
 impl Node {
     /// The work of the apply thread: applies configuration changes, and records the state after each entry.
-    pub fn apply(&mut self, entries: &[Entry]) -> Result<(), String> {
+    pub(crate) fn apply(&mut self, entries: &[Entry]) -> Result<(), String> {
         for entry in entries {
             let data = entry.data.clone().unwrap_or_default();
             let change = match entry.r#type() {
@@ -118,7 +117,7 @@ fn decode<M: prost::Message + Default>(data: Bytes) -> Result<M, String> {
 
 impl Environment {
     /// `add-nodes <count> voters=(1,2,3) learners=(4,5) index=2 content=foo async-storage-writes=true`
-    pub fn add_nodes(&mut self, case: &Case) -> Result<(), String> {
+    pub(crate) fn add_nodes(&mut self, case: &Case) -> Result<(), String> {
         let mut config = self.default_config();
         let mut members = ConfState::default();
         let mut index = 0;
@@ -167,7 +166,7 @@ impl Environment {
     }
 
     /// `restart <id>`: discards queued storage work and the application's state, and restarts from the stored snapshot.
-    pub fn restart(&mut self, at: NodeIndex) -> Result<(), String> {
+    pub(crate) fn restart(&mut self, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         let memory = node.raw.storage().memory.clone();
         let snapshot = memory.snapshot().map_err(|error| error.to_string())?;

@@ -7,7 +7,7 @@ use raft::{Level, Logger};
 
 /// Shared between the environment and the loggers of its nodes.
 #[derive(Clone, Default)]
-pub struct Output(Arc<Mutex<Inner>>);
+pub(crate) struct Output(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
@@ -17,7 +17,7 @@ struct Inner {
 
 /// The minimum level of printed lines. `Silent` also drops the environment's own text.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Threshold {
+pub(crate) enum Threshold {
     From(Level),
     Silent,
 }
@@ -42,35 +42,35 @@ impl Output {
         self.0.lock().expect("the lock is not poisoned")
     }
 
-    pub fn write(&self, text: &str) {
+    pub(crate) fn write(&self, text: &str) {
         let mut inner = self.inner();
         if inner.threshold != Threshold::Silent {
             inner.text.push_str(text);
         }
     }
 
-    pub fn line(&self, line: impl fmt::Display) {
+    pub(crate) fn line(&self, line: impl fmt::Display) {
         self.write(&format!("{line}\n"));
     }
 
-    pub fn take(&self) -> String {
+    pub(crate) fn take(&self) -> String {
         std::mem::take(&mut self.inner().text)
     }
 
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.inner().threshold == Threshold::Silent
     }
 
-    pub fn threshold(&self) -> Threshold {
+    pub(crate) fn threshold(&self) -> Threshold {
         self.inner().threshold
     }
 
-    pub fn set_threshold(&self, threshold: Threshold) {
+    pub(crate) fn set_threshold(&self, threshold: Threshold) {
         self.inner().threshold = threshold;
     }
 
     /// Sets the level by its case-insensitive name.
-    pub fn set_level(&self, name: &str) -> Result<(), String> {
+    pub(crate) fn set_level(&self, name: &str) -> Result<(), String> {
         let named = NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         let (_, threshold) = named.ok_or("log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]")?;
         self.set_threshold(*threshold);
@@ -78,11 +78,11 @@ impl Output {
     }
 
     /// Sets aside the output so far, so that `end_indent` indents only what follows.
-    pub fn begin_indent(&self) -> String {
+    pub(crate) fn begin_indent(&self) -> String {
         self.take()
     }
 
-    pub fn end_indent(&self, before: String) {
+    pub(crate) fn end_indent(&self, before: String) {
         let mut inner = self.inner();
         let indented = std::mem::replace(&mut inner.text, before);
         for line in indented.lines() {

@@ -11,7 +11,7 @@ type Work = fn(&mut Environment, NodeIndex) -> Result<(), String>;
 impl Environment {
     /// `process-ready 1 2`, `process-append-thread 1`, `process-apply-thread 1`. With several nodes, each gets a
     /// heading.
-    pub fn for_each_named(&mut self, case: &Case, heading: &str, work: Work) -> Result<(), String> {
+    pub(crate) fn for_each_named(&mut self, case: &Case, heading: &str, work: Work) -> Result<(), String> {
         let named = self.named_nodes(case);
         if let [only] = named.as_slice() {
             return work(self, *only);
@@ -23,7 +23,7 @@ impl Environment {
         Ok(())
     }
 
-    pub fn process_ready(&mut self, at: NodeIndex) -> Result<(), String> {
+    pub(crate) fn process_ready(&mut self, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         let ready = node.raw.ready();
         self.output.write(&describe::ready(&ready));
@@ -51,7 +51,7 @@ impl Environment {
         Ok(())
     }
 
-    pub fn process_append_thread(&mut self, at: NodeIndex) -> Result<(), String> {
+    pub(crate) fn process_append_thread(&mut self, at: NodeIndex) -> Result<(), String> {
         let Some(mut work) = self.nodes[at].append_work.pop_front() else {
             self.output.write("no append work to perform");
             return Ok(());
@@ -69,7 +69,7 @@ impl Environment {
         Ok(())
     }
 
-    pub fn process_apply_thread(&mut self, at: NodeIndex) -> Result<(), String> {
+    pub(crate) fn process_apply_thread(&mut self, at: NodeIndex) -> Result<(), String> {
         let Some(mut work) = self.nodes[at].apply_work.pop_front() else {
             self.output.write("no apply work to perform");
             return Ok(());

@@ -1,11 +1,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use api::methods::METHODS;
 use api::pb::etcdserverpb as pb;
-use api::{Code, Error};
+use api::{Code, Error, METHODS};
 use base64::Engine as _;
-use member::request::Body;
+use member::Body;
 use proptest::prelude::*;
 use prost::Message;
 use serde_json::{Value, json};
@@ -13,6 +12,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::file::{Output, WriteError};
 use crate::json::{Fields, MAX_TEXT_BYTES};
+use crate::*;
 
 fn policy(prefixes: &[&str], excluded: &[&str]) -> Policy {
     let owned = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
@@ -59,7 +59,7 @@ fn apply_put(audit: &Audit, id: u64, key: &'static str, revision: i64) {
         id,
         revision: Some(revision),
         revoked_keys: &[],
-        data: &member::propose::wrap(&header, Body::Put, &put(key)),
+        data: &member::wrap_request(&header, Body::Put, &put(key)),
         body: Some(Body::Put),
         result: &Ok(Response::Put(pb::PutResponse::default())),
         work: mvcc::Work::default(),
@@ -140,7 +140,7 @@ fn the_expiry_of_a_lease_with_many_keys_names_each_in_short_lines() {
             id: 1,
             revision: Some(2),
             revoked_keys: &Vec::from_iter(keys.iter().cloned().map(Bytes::from)),
-            data: &member::propose::wrap(&header, Body::LeaseRevoke, &revoke),
+            data: &member::wrap_request(&header, Body::LeaseRevoke, &revoke),
             body: Some(Body::LeaseRevoke),
             result: &Ok(Response::Done),
             work: mvcc::Work::default(),
