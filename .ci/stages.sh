@@ -14,7 +14,7 @@
 : "${shared:?}" "${cache:?}" "${work:?}" "${tier:?}" # set by .ci/run
 
 # docs/internals/releasing.md says when to change this.
-previous_release=9a3298eb
+previous_release=9e52c064
 
 rust="cargo cc"
 lab="python3 cc curl ip openssl pgrep systemd-analyze"

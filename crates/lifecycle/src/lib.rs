@@ -22,8 +22,8 @@ pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
 pub use bootstrap::restore::{RestoredCluster, unfinished_log};
 pub use bootstrap::unsynced::open_keeping_cache;
 pub use bootstrap::{
-    CleanStop, Config, ExistingCluster, FirstContact, Note, OpenError, Opened, RaftLog, Unconfirmed, derive_ids,
-    has_log, is_empty, open,
+    CleanStop, Config, ContactRound, ExistingCluster, FirstContact, Note, OpenError, Opened, RaftLog, Unconfirmed,
+    derive_ids, has_log, is_empty, open,
 };
 pub use join::{Admissions, Admit};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};

@@ -124,7 +124,6 @@ async fn a_quarantined_member_is_no_donor() {
     write_setting(&cluster).await;
     damage(&cluster.specs[0]).await;
     assert!(read_setting(&cluster, 0).await.is_err());
-    assert_eq!(receiver.send("GET /members/repair", b"").await.status, 409);
     let request = MemberRequest { member, token: 0 }.encode_to_vec();
     receiver.assert_refused(OFFER, &request, "this member is quarantined").await;
 
@@ -135,4 +134,18 @@ async fn a_quarantined_member_is_no_donor() {
     }
     let status = receiver.send("GET /members/status", b"").await;
     assert!(Status::decode(&status.body[..]).unwrap().is_quarantined);
+}
+
+/// The receiver's WAL could not continue from a copy that lacks committed entries.
+#[tokio::test]
+async fn a_donor_without_a_quorum_offers_no_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &[]);
+    let member = add_receiver(&cluster, "own").await;
+    // After its own write, the donor knows the receiver.
+    cluster.put(0, "key", "value").await;
+    let receiver = Caller::of(&cluster, 0).await.with("Quorate-Secret", "own");
+    (1..3).for_each(|index| cluster.kill(index));
+    let request = MemberRequest { member, token: 0 }.encode_to_vec();
+    receiver.assert_refused(OFFER, &request, "request timed out").await;
 }

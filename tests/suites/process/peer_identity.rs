@@ -216,10 +216,7 @@ async fn a_copy_of_a_members_flags_does_not_replace_that_member() {
         is_trial: false,
         ..valid()
     };
-    for (request, reason) in [
-        (unchecked, "cannot check that this is its cluster"),
-        (unproven, "does not reach this process"),
-    ] {
+    for (request, reason) in [(unchecked, "upgrade it to 0.4.0 first"), (unproven, "does not reach this process")] {
         let (status, text) = ask_leader(request).await;
         assert!(status == 409 && text.contains(reason), "{status}: {text}");
     }

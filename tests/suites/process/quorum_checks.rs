@@ -79,7 +79,6 @@ async fn attempts(cluster: &Cluster, index: usize) -> FuturesUnordered<Attempt> 
         http(&peer, "POST /leases/batch", &LEASE.to_be_bytes()),
         http(&peer.with("Quorate-Witness", "1 1"), "POST /leases/batch", &LEASE.to_be_bytes()),
         http(&peer, "GET /downgrade/enabled", b""),
-        http(&peer, "GET /members/repair", b""),
         http(&peer, JOIN, &trial("m1", cluster.specs[1].peer_port).encode_to_vec()),
         claims_to_be_current(peer),
     ])

@@ -6,6 +6,7 @@
 pub(crate) mod assessment;
 mod clean_stop;
 mod config;
+mod contact_round;
 mod create;
 mod damage;
 mod database;
@@ -48,6 +49,7 @@ use world::{RecoveryPath, mark};
 
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
+pub use contact_round::ContactRound;
 pub use create::derive_ids;
 pub(crate) use create::formation_of;
 pub use first_contact::{FirstContact, Unconfirmed};

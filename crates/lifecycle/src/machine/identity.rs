@@ -31,11 +31,7 @@ pub(super) fn is_at_own_url(config: &Config, member: &Member) -> bool {
 /// # Errors
 /// Why it does not count.
 pub(super) fn check_empty(config: &Config, name: &str, status: &Status) -> Result<(), String> {
-    if status.token.is_none() {
-        Err(format!(
-            "{name} runs an earlier release, which cannot form a cluster with this one; upgrade it"
-        ))
-    } else if status.name != name {
+    if status.name != name {
         Err(format!(
             "{:?} responds at the peer URL of {name}; check DNS and the addresses",
             status.name
@@ -75,8 +71,8 @@ pub(super) fn check_cluster(
     }
     let Some(token) = status.token else {
         return Err(
-            "runs etcd or an earlier release, which cannot show its --initial-cluster-token; upgrade it, or \
-                    add this member yourself (etcdctl member add or replace)"
+            "runs etcd, or Quorate before 0.3.0, and cannot show its --initial-cluster-token; upgrade it (Quorate to 0.4.0 \
+             first), or add this member yourself (etcdctl member add or replace)"
                 .to_owned(),
         );
     };

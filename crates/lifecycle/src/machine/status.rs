@@ -5,7 +5,7 @@ use member::{Cluster, Member, Progress};
 
 use crate::bootstrap::ExistingCluster;
 
-/// What a process says about itself at its peer URL. For etcd and earlier releases, the driver fills in what their other
+/// What a process says about itself at its peer URL. For etcd, the driver fills in what its other
 /// endpoints show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {

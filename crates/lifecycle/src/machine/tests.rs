@@ -125,7 +125,7 @@ fn a_member_asks_only_the_cluster_that_it_was_meant_for() {
         (&["a", "b", "c"][..], &["a", "b", "c"][..], ours, ""),
         (&["a", "b", "c"], &["b", "c"], ours, ""),
         (&["a", "b", "c"], &["a", "b", "c"], Some("other"), "another --initial-cluster-token"),
-        (&["a", "b", "c"], &["a", "b", "c"], None, "etcd or an earlier release"),
+        (&["a", "b", "c"], &["a", "b", "c"], None, "runs etcd, or Quorate before 0.3.0"),
         (&["a", "b", "c"], &["b", "x", "y"], ours, "lacks most of its voters"),
     ] {
         let mut lifecycle = joining(&config("a", listed), Event::Empty);

@@ -36,7 +36,7 @@ macro_rules! kinds {
         }
 
         /// The bytes that enter the Raft log for a request: `raw` itself if that is its canonical encoding.
-        pub fn canonical(body: Body, raw: Bytes) -> Result<Bytes, DecodeError> {
+        pub(crate) fn canonical(body: Body, raw: Bytes) -> Result<Bytes, DecodeError> {
             static LAYOUTS: LazyLock<Vec<Layout>> =
                 LazyLock::new(|| vec![$(Layout::of::<$message>(),)* $(Layout::of::<$auth_message>(),)*]);
             if LAYOUTS[body.index()].is_canonical(&raw) {
@@ -49,7 +49,7 @@ macro_rules! kinds {
         }
 
         #[cfg(test)]
-        pub fn message_name(body: Body) -> String {
+        pub(crate) fn message_name(body: Body) -> String {
             use prost::Name;
             match body {
                 $(Body::$kind => <$message>::full_name(),)*

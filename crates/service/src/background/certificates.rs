@@ -10,7 +10,7 @@ use api::pb::quorate::Certificate;
 use config::Config;
 use telemetry::metrics::Metrics;
 
-use crate::node::Node;
+use crate::node::Diagnostics;
 
 /// Shorter than an examination by the doctor, which an operator starts right after replacing the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -134,7 +134,11 @@ impl Watched {
     }
 }
 
-pub(crate) async fn monitor(node: Arc<Node>, mut files: Vec<(&'static str, String)>) {
+pub(crate) async fn monitor(
+    metrics: Arc<Metrics>,
+    diagnostics: Arc<Diagnostics>,
+    mut files: Vec<(&'static str, String)>,
+) {
     files.sort();
     let watch = |(flag, path)| Watched {
         flag,
@@ -144,10 +148,10 @@ pub(crate) async fn monitor(node: Arc<Node>, mut files: Vec<(&'static str, Strin
     };
     let mut files: Vec<Watched> = files.into_iter().map(watch).collect();
     while !files.is_empty() {
-        let node = node.clone();
+        let (metrics, diagnostics) = (metrics.clone(), diagnostics.clone());
         let refresh = move || {
-            files.iter_mut().for_each(|file| file.refresh(node.metrics()));
-            *node.diagnostics().certificates.lock() = files.iter().filter_map(Watched::report).collect();
+            files.iter_mut().for_each(|file| file.refresh(&metrics));
+            *diagnostics.certificates.lock() = files.iter().filter_map(Watched::report).collect();
             files
         };
         let Ok(refreshed) = tokio::task::spawn_blocking(refresh).await else {

@@ -10,9 +10,9 @@ use member::{AutoCompactor, Body, CompactionMode, REVISION_INTERVAL};
 use prost::Message;
 use telemetry::log::{self, Field, error_field, field};
 
-use crate::node::Node;
+use crate::node::{Local, Proposer};
 
-pub(crate) async fn run(node: Arc<Node>, retention: Retention) {
+pub(crate) async fn run(local: Arc<Local>, proposer: Arc<Proposer>, retention: Retention) {
     let interval = REVISION_INTERVAL;
     let (mode, name, setting) = match retention {
         Retention::All => return,
@@ -23,23 +23,23 @@ pub(crate) async fn run(node: Arc<Node>, retention: Retention) {
             field("revision-compaction-retention", keep),
         ),
     };
-    let mut compactor = AutoCompactor::new(mode, node.now(), node.store().revision());
+    let mut compactor = AutoCompactor::new(mode, local.now(), local.store.revision());
     loop {
         tokio::time::sleep(compactor.interval()).await;
-        if let Some(revision) = compactor.step(node.now(), node.store().revision(), node.leads())
-            && compact(&node, revision, name, &[field("revision", revision), setting.clone()]).await
+        if let Some(revision) = compactor.step(local.now(), local.store.revision(), local.leads())
+            && compact(&proposer, revision, name, &[field("revision", revision), setting.clone()]).await
         {
-            compactor.compacted(node.now(), revision);
+            compactor.compacted(local.now(), revision);
         }
     }
 }
 
 /// Proposes a compaction. Returns whether the history is now compacted to at least `revision`.
-async fn compact(node: &Node, revision: i64, mode: &str, fields: &[Field<'_>]) -> bool {
+async fn compact(proposer: &Proposer, revision: i64, mode: &str, fields: &[Field<'_>]) -> bool {
     log::info(&format!("starting auto {mode} compaction"), fields);
     let request = CompactionRequest { revision, physical: false };
     let started = Instant::now();
-    let result = node.propose(Body::Compaction, &request.encode_to_vec()).await;
+    let result = proposer.propose(Body::Compaction, &request.encode_to_vec()).await;
     let mut fields = fields.to_vec();
     fields.push(field("took", started.elapsed()));
     match result {

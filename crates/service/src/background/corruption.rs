@@ -15,7 +15,7 @@ use prost::Message;
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
 
-use crate::node::{Node, store_error};
+use crate::node::{Damage, Local, Proposer, Reads, store_error};
 use crate::peer_client::Peers;
 use crate::queues::Client;
 
@@ -114,128 +114,141 @@ pub(crate) async fn check_before_start(
     Ok(())
 }
 
-/// Runs a check at this interval.
-pub(crate) async fn monitor(node: Arc<Node>, kind: CheckKind, interval: Duration) {
-    let mut check = CorruptionCheck::new(kind);
-    loop {
-        tokio::time::sleep(interval).await;
-        if let Err(status) = run_check(&node, &mut check, kind).await {
-            log::warn("failed to check hash KV", &[error_field(&status.message)]);
-        }
-    }
+/// Compares hashes with the other members while this member runs.
+#[derive(Clone)]
+pub(super) struct HashChecker {
+    pub local: Arc<Local>,
+    pub peers: Peers,
+    pub reads: Arc<Reads>,
+    pub proposer: Arc<Proposer>,
+    pub damage: Arc<Damage>,
 }
 
-/// Quarantines this member if a majority agrees on another hash.
-pub(crate) async fn monitor_own_hash(node: Arc<Node>, files: RepairFiles, interval: Duration) {
-    let check_own = async |check: &mut CorruptionCheck| {
-        // A check that fails has no verdict, and the next compaction brings another.
-        let Ok((_, Some(mismatch))) = compare(&node, check, false).await else {
-            return;
-        };
-        if mismatch.members.contains(&node.member_id()) {
-            let detail = format!("a majority has another hash at revision {}", mismatch.hash.revision);
-            node.quarantine(Quarantine::new(Evidence::Hash, detail));
-        }
-    };
-    let after_rebuild = async {
-        // Checksums that were computed from the file include any damage that it already had.
-        let marker = files.clone();
-        let is_verified = tokio::task::spawn_blocking(move || marker.is_verified()).await.unwrap_or(false);
-        // Without room for the marker, the checksums are only in memory.
-        if is_verified && node.backend().rebuilt_checksums().is_none() || node.store().revision() <= 1 {
-            return;
-        }
-        while node.progress().condition.current_at().is_none() {
-            tokio::time::sleep(node.limits().election / 4).await;
-        }
-        let (mut check, mut pause) = (CorruptionCheck::new(CheckKind::Own { is_full: true }), node.limits().election);
-        while !check.has_verdict() {
-            let started = Instant::now();
-            check_own(&mut check).await;
-            if check.has_verdict() && !node.notice_damage() {
-                let files = files.clone();
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files.mark_verified()).await {
-                    log::warn("failed to record that the hashes agree", &[error_field(&error)]);
-                }
-            }
-            // Each attempt makes all members read their whole databases.
-            pause = pause.max(5 * started.elapsed()).saturating_mul(2);
-            tokio::time::sleep(pause).await;
-        }
-    };
-    let after_compactions = async {
-        let mut check = CorruptionCheck::new(CheckKind::Own { is_full: false });
+impl HashChecker {
+    /// Runs a check at this interval.
+    pub(crate) async fn monitor(self, kind: CheckKind, interval: Duration) {
+        let mut check = CorruptionCheck::new(kind);
         loop {
             tokio::time::sleep(interval).await;
-            check_own(&mut check).await;
+            if let Err(status) = self.run_check(&mut check, kind).await {
+                log::warn("failed to check hash KV", &[error_field(&status.message)]);
+            }
         }
-    };
-    tokio::join!(after_rebuild, after_compactions);
-}
+    }
 
-/// Runs a check to its [`CheckStep::Done`].
-async fn compare(
-    node: &Arc<Node>,
-    check: &mut CorruptionCheck,
-    logs_failures: bool,
-) -> Result<(Option<usize>, Option<Mismatch>), Status> {
-    let (mut event, timeout) = (CheckEvent::Start, node.limits().request_timeout);
-    loop {
-        event = match check.step(node.state(), event) {
-            CheckStep::HashLocal => {
-                let store = node.store().clone();
-                let hash = move || store.hash_kv(0).map_err(store_error);
-                CheckEvent::Hashed(node.pools().scans.run(Client::Itself, hash).await??)
+    /// Quarantines this member if a majority agrees on another hash.
+    pub(crate) async fn monitor_own_hash(self, files: RepairFiles, interval: Duration) {
+        let check_own = async |check: &mut CorruptionCheck| {
+            // A check that fails has no verdict, and the next compaction brings another.
+            let Ok((_, Some(mismatch))) = self.compare(check, false).await else {
+                return;
+            };
+            if mismatch.members.contains(&self.local.member_id) {
+                let detail = format!("a majority has another hash at revision {}", mismatch.hash.revision);
+                self.damage.quarantine(Quarantine::new(Evidence::Hash, detail));
             }
-            CheckStep::AskPeers(revision) => {
-                let (cluster, members) = (node.cluster(), node.cluster().members());
-                CheckEvent::Responses(
-                    fetch_hashes(node.peers(), cluster, members, revision, timeout, logs_failures).await,
-                )
-            }
-            CheckStep::ReadIndex => node.read_index().await.map(|()| CheckEvent::CaughtUp)?,
-            CheckStep::Done { compared, mismatch } => return Ok((compared, mismatch)),
         };
+        let after_rebuild = async {
+            // Checksums that were computed from the file include any damage that it already had.
+            let marker = files.clone();
+            let is_verified = tokio::task::spawn_blocking(move || marker.is_verified()).await.unwrap_or(false);
+            // Without room for the marker, the checksums are only in memory.
+            if is_verified && self.local.backend.rebuilt_checksums().is_none() || self.local.store.revision() <= 1 {
+                return;
+            }
+            while self.local.progress.condition.current_at().is_none() {
+                tokio::time::sleep(self.local.limits.election / 4).await;
+            }
+            let (mut check, mut pause) =
+                (CorruptionCheck::new(CheckKind::Own { is_full: true }), self.local.limits.election);
+            while !check.has_verdict() {
+                let started = Instant::now();
+                check_own(&mut check).await;
+                if check.has_verdict() && !self.damage.notice() {
+                    let files = files.clone();
+                    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files.mark_verified()).await {
+                        log::warn("failed to record that the hashes agree", &[error_field(&error)]);
+                    }
+                }
+                // Each attempt makes all members read their whole databases.
+                pause = pause.max(5 * started.elapsed()).saturating_mul(2);
+                tokio::time::sleep(pause).await;
+            }
+        };
+        let after_compactions = async {
+            let mut check = CorruptionCheck::new(CheckKind::Own { is_full: false });
+            loop {
+                tokio::time::sleep(interval).await;
+                check_own(&mut check).await;
+            }
+        };
+        tokio::join!(after_rebuild, after_compactions);
     }
-}
 
-async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: CheckKind) -> Result<(), Status> {
-    let (compared, mismatch) = compare(node, check, true).await?;
-    if let Some(Mismatch { members, hash, reason }) = mismatch {
-        let ids = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let revision = field("revision", hash.revision);
-        match kind {
-            CheckKind::Full => log::warn(reason, &[field("member-id", ids), revision]),
-            _ => log::error(reason, &[revision, field("leader-hash", hash.hash), field("member-ids", ids)]),
+    /// Runs a check to its [`CheckStep::Done`].
+    async fn compare(
+        &self,
+        check: &mut CorruptionCheck,
+        logs_failures: bool,
+    ) -> Result<(Option<usize>, Option<Mismatch>), Status> {
+        let (mut event, timeout) = (CheckEvent::Start, self.local.limits.request_timeout);
+        loop {
+            event = match check.step(&self.local.state, event) {
+                CheckStep::HashLocal => {
+                    let store = self.local.store.clone();
+                    let hash = move || store.hash_kv(0).map_err(store_error);
+                    CheckEvent::Hashed(self.local.pools.scans.run(Client::Itself, hash).await??)
+                }
+                CheckStep::AskPeers(revision) => {
+                    let (cluster, members) = (&self.local.cluster, self.local.cluster.members());
+                    CheckEvent::Responses(
+                        fetch_hashes(&self.peers, cluster, members, revision, timeout, logs_failures).await,
+                    )
+                }
+                CheckStep::ReadIndex => self.reads.read_index().await.map(|()| CheckEvent::CaughtUp)?,
+                CheckStep::Done { compared, mismatch } => return Ok((compared, mismatch)),
+            };
         }
-        node.metrics().hash_mismatches_total.inc();
-        if kind.raises_alarm() {
-            for id in members {
-                raise_alarm(node, id).await;
+    }
+
+    async fn run_check(&self, check: &mut CorruptionCheck, kind: CheckKind) -> Result<(), Status> {
+        let (compared, mismatch) = self.compare(check, true).await?;
+        if let Some(Mismatch { members, hash, reason }) = mismatch {
+            let ids = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+            let revision = field("revision", hash.revision);
+            match kind {
+                CheckKind::Full => log::warn(reason, &[field("member-id", ids), revision]),
+                _ => log::error(reason, &[revision, field("leader-hash", hash.hash), field("member-ids", ids)]),
+            }
+            self.local.metrics.hash_mismatches_total.inc();
+            if kind.raises_alarm() {
+                for id in members {
+                    self.raise_alarm(id).await;
+                }
             }
         }
-    }
-    match (compared, kind) {
-        (None, _) => {}
-        (Some(n), CheckKind::Full) => {
-            log::info("finished peer corruption check", &[field("number-of-peers-checked", n)])
+        match (compared, kind) {
+            (None, _) => {}
+            (Some(n), CheckKind::Full) => {
+                log::info("finished peer corruption check", &[field("number-of-peers-checked", n)])
+            }
+            (Some(n), _) => log::info("finished compaction hash check", &[field("number-of-hashes-checked", n)]),
         }
-        (Some(n), _) => log::info("finished compaction hash check", &[field("number-of-hashes-checked", n)]),
+        Ok(())
     }
-    Ok(())
-}
 
-async fn raise_alarm(node: &Arc<Node>, id: MemberId) {
-    if node.alarms().is_raised(id, AlarmType::Corrupt) {
-        return;
-    }
-    let request = AlarmRequest {
-        action: AlarmAction::Activate as i32,
-        member_id: id.0,
-        alarm: AlarmType::Corrupt as i32,
-    };
-    if let Err(status) = node.propose(Body::Alarm, &request.encode_to_vec()).await {
-        // The next check finds the mismatch again.
-        log::error("failed to raise a corruption alarm", &[error_field(&status.message)]);
+    async fn raise_alarm(&self, id: MemberId) {
+        if self.local.alarms.is_raised(id, AlarmType::Corrupt) {
+            return;
+        }
+        let request = AlarmRequest {
+            action: AlarmAction::Activate as i32,
+            member_id: id.0,
+            alarm: AlarmType::Corrupt as i32,
+        };
+        if let Err(status) = self.proposer.propose(Body::Alarm, &request.encode_to_vec()).await {
+            // The next check finds the mismatch again.
+            log::error("failed to raise a corruption alarm", &[error_field(&status.message)]);
+        }
     }
 }

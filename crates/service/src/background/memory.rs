@@ -7,8 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::Node;
-
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_POLLS_BETWEEN_TRIMS: u32 = 5;
 /// After this many polls, a process that is still growing is trimmed anyway.
@@ -25,22 +23,22 @@ const CURSOR_BYTES: u64 = 128 << 20;
 const MIN_TRIM_BYTES: usize = 32 << 20;
 
 /// Runs until the member stops. Each poll also sweeps the watch hub, idle range cursors and unread responses.
-pub(crate) async fn trim_periodically(node: Arc<Node>) {
+pub(crate) async fn trim_periodically(store: mvcc::Store, progress: Arc<member::Progress>) {
     let mut policy = TrimPolicy::default();
     let mut snapshot = SnapshotAge::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        node.store().watch_hub().evict_idle_cache();
-        node.store().sweep_cursors(host::memory_budget(CURSOR_BYTES) as usize);
+        store.watch_hub().evict_idle_cache();
+        store.sweep_cursors(host::memory_budget(CURSOR_BYTES) as usize);
         http2::sweep_responses();
-        let watching = node.store().watch_hub().metrics();
+        let watching = store.watch_hub().metrics();
         let estimated = watching.streams as usize * STREAM_BYTES
             + watching.watchers as usize * WATCHER_BYTES
-            + node.store().keys() * KEY_BYTES;
+            + store.keys() * KEY_BYTES;
         let held = http2::unread_response_bytes() + estimated;
         // The peak covers clients that came and went between two polls.
         let peak_held = http2::take_unread_response_peak() + estimated;
-        let settled = snapshot.has_settled(node.progress().snapshots.index());
+        let settled = snapshot.has_settled(progress.snapshots.index());
         if policy.should_trim(held, peak_held, world::anonymous_rss_bytes()) || settled {
             // The task has no result, and a panic in it needs no handling here.
             let _ = tokio::task::spawn_blocking(world::trim_heap).await;

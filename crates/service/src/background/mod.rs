@@ -13,48 +13,85 @@ mod shadow;
 mod stall;
 pub(crate) mod versions;
 
-use std::sync::Arc;
-
 use config::{Feature, Prepared};
 use lifecycle::RepairFiles;
 use member::CheckKind;
 
-use crate::node::{self, Node};
+use self::corruption::HashChecker;
+use self::nospace::SpaceRecovery;
+use self::versions::VersionPoller;
+use crate::node::Node;
 
-/// Spawns all tasks. They run until the member stops.
-pub(crate) fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &RepairFiles) {
+/// Spawns all tasks, each with the handles that it uses. They run until the member stops.
+pub(crate) fn start(node: &Node, prepared: &Prepared, repair_files: &RepairFiles) {
     let config = &prepared.config;
-    tokio::spawn(node::monitor_leader_loss(node.clone(), config.election()));
-    tokio::spawn(memory::trim_periodically(node.clone()));
-    tokio::spawn(stall::monitor(node.clone(), config.snap_dir().join("db")));
+    let Node {
+        local,
+        peers,
+        reads,
+        proposer,
+        commits,
+        damage,
+        leadership,
+        ..
+    } = node;
+    tokio::spawn(leadership.clone().monitor_loss());
+    tokio::spawn(memory::trim_periodically(local.store.clone(), local.progress.clone()));
+    tokio::spawn(stall::monitor(
+        local.clone(),
+        commits.clone(),
+        node.raft.clone(),
+        config.snap_dir().join("db"),
+    ));
     if config.auto_compact_on_nospace {
-        tokio::spawn(nospace::recover(node.clone(), config.auto_defrag));
+        let recovery = SpaceRecovery {
+            local: local.clone(),
+            reads: reads.clone(),
+            proposer: proposer.clone(),
+            commits: commits.clone(),
+        };
+        tokio::spawn(recovery.recover(config.auto_defrag));
     }
-    tokio::spawn(certificates::monitor(node.clone(), certificates::files(config)));
+    tokio::spawn(certificates::monitor(
+        local.metrics.clone(),
+        node.diagnostics.clone(),
+        certificates::files(config),
+    ));
     tokio::spawn(files::warn_of_open_files());
-    resources::start(node, config);
-    tokio::spawn(versions::monitor(node.clone()));
-    tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));
-    tokio::spawn(compactor::run(node.clone(), prepared.retention));
-    tokio::spawn(recheck::run(node.clone(), repair_files.clone()));
+    resources::start(&local.metrics, &local.progress, config);
+    let versions = VersionPoller {
+        local: local.clone(),
+        peers: peers.clone(),
+        leadership: leadership.clone(),
+        proposer: proposer.clone(),
+    };
+    tokio::spawn(versions.clone().monitor());
+    tokio::spawn(versions.end_downgrades(config.downgrade_check_time.to_std()));
+    tokio::spawn(compactor::run(local.clone(), proposer.clone(), prepared.retention));
+    let (condition, budget) = (node.condition.clone(), node.budget.clone());
+    tokio::spawn(recheck::run(local.clone(), condition, damage.clone(), budget, repair_files.clone()));
     if config.shadow {
         // The other comparisons can make the voters scan their databases.
-        tokio::spawn(shadow::monitor(node.clone()));
+        tokio::spawn(shadow::monitor(local.clone(), peers.clone(), damage.clone()));
         return;
     }
+    let hashes = HashChecker {
+        local: local.clone(),
+        peers: peers.clone(),
+        reads: reads.clone(),
+        proposer: proposer.clone(),
+        damage: damage.clone(),
+    };
     let interval = config.corrupt_check_time.to_std();
     if !interval.is_zero() {
-        tokio::spawn(corruption::monitor(node.clone(), CheckKind::Full, interval));
+        tokio::spawn(hashes.clone().monitor(CheckKind::Full, interval));
     }
     if config.feature_gates.is_enabled(Feature::CompactHashCheck) {
         let kind = CheckKind::Compaction {
             forced: config.feature_gates.explicit_value(Feature::CompactHashCheck.name()).is_some(),
         };
-        tokio::spawn(corruption::monitor(node.clone(), kind, config.compact_hash_check_time.to_std()));
-        tokio::spawn(corruption::monitor_own_hash(
-            node.clone(),
-            repair_files.clone(),
-            config.compact_hash_check_time.to_std(),
-        ));
+        let interval = config.compact_hash_check_time.to_std();
+        tokio::spawn(hashes.clone().monitor(kind, interval));
+        tokio::spawn(hashes.monitor_own_hash(repair_files.clone(), interval));
     }
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::Config;
+use member::Progress;
+use telemetry::metrics::Metrics;
 use tokio::task::spawn_blocking;
-
-use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Five minutes of samples.
@@ -31,23 +31,21 @@ impl Trend {
     }
 }
 
-pub(crate) fn start(node: &Arc<Node>, config: &Config) {
-    node.metrics().memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
-    node.metrics().memory_oom_kills.set(host::oom_kills() as i64);
-    tokio::spawn(sample_disk(node.clone(), "data", config.snap_dir()));
-    tokio::spawn(sample_disk(node.clone(), "wal", config.wal_dir_path()));
+pub(crate) fn start(metrics: &Arc<Metrics>, progress: &Arc<Progress>, config: &Config) {
+    metrics.memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
+    metrics.memory_oom_kills.set(host::oom_kills() as i64);
+    tokio::spawn(sample_disk(metrics.clone(), progress.clone(), "data", config.snap_dir()));
+    tokio::spawn(sample_disk(metrics.clone(), progress.clone(), "wal", config.wal_dir_path()));
 }
 
-async fn sample_disk(node: Arc<Node>, name: &'static str, path: PathBuf) {
-    let (mut trend, metrics) = (Trend::default(), node.metrics());
+async fn sample_disk(metrics: Arc<Metrics>, progress: Arc<Progress>, name: &'static str, path: PathBuf) {
+    let mut trend = Trend::default();
     loop {
         let path = path.clone();
         let stat = spawn_blocking(move || rustix::fs::statvfs(path)).await.ok().and_then(Result::ok);
         if name == "wal" {
             let (free, blocks, size) = stat.as_ref().map_or((0, 0, 0), |it| (it.f_bavail, it.f_blocks, it.f_frsize));
-            node.progress()
-                .wal
-                .note_disk(free.saturating_mul(size), blocks.saturating_mul(size));
+            progress.wal.note_disk(free.saturating_mul(size), blocks.saturating_mul(size));
         }
         if let Some(stat) = stat {
             let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);

@@ -9,26 +9,27 @@ use mvcc::HashKv;
 use telemetry::log::{self, field};
 
 use super::corruption::fetch_hashes;
-use crate::node::Node;
+use crate::node::{Damage, Local};
+use crate::peer_client::Peers;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the member is promoted.
-pub(crate) async fn monitor(node: Arc<Node>) {
-    let metrics = node.metrics();
+pub(crate) async fn monitor(local: Arc<Local>, peers: Peers, damage: Arc<Damage>) {
+    let metrics = &local.metrics;
     metrics.shadow.set(1);
     for verdict in ShadowVerdict::ALL {
         metrics.shadow_comparisons_total.with(&[verdict.name()]);
     }
     let mut comparisons = Comparisons::default();
-    while node.cluster().is_shadow() {
-        for own in comparisons.due(node.store().compact_revision(), node.store().compaction_hashes()) {
-            let mut voters = node.cluster().members();
+    while local.cluster.is_shadow() {
+        for own in comparisons.due(local.store.compact_revision(), local.store.compaction_hashes()) {
+            let mut voters = local.cluster.members();
             voters.retain(|member| !member.is_learner);
-            let timeout = node.limits().request_timeout;
-            let responses = fetch_hashes(node.peers(), node.cluster(), voters, own.revision, timeout, false).await;
+            let timeout = local.limits.request_timeout;
+            let responses = fetch_hashes(&peers, &local.cluster, voters, own.revision, timeout, false).await;
             if let Some(verdict) = comparisons.judge(own, &responses) {
-                report(&node, verdict, own, &responses);
+                report(&local, &damage, verdict, own, &responses);
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -40,7 +41,7 @@ pub(crate) async fn monitor(node: Arc<Node>) {
     );
 }
 
-fn report(node: &Node, verdict: ShadowVerdict, own: HashKv, responses: &HashResponses) {
+fn report(local: &Local, damage: &Damage, verdict: ShadowVerdict, own: HashKv, responses: &HashResponses) {
     let hashes: Vec<String> = responses
         .iter()
         .filter_map(|(id, peer)| Some(format!("{id}={}", peer.as_ref()?.hash)))
@@ -58,8 +59,8 @@ fn report(node: &Node, verdict: ShadowVerdict, own: HashKv, responses: &HashResp
             log::error("the shadow's hash differs from the voters'", &fields);
             // This outlasts a restart, and ends the backup of data that the cluster does not have.
             let detail = format!("a majority has another hash at revision {}", own.revision);
-            node.quarantine(Quarantine::new(Evidence::Hash, detail));
+            damage.quarantine(Quarantine::new(Evidence::Hash, detail));
         }
     }
-    node.metrics().shadow_comparisons_total.with(&[verdict.name()]).inc();
+    local.metrics.shadow_comparisons_total.with(&[verdict.name()]).inc();
 }

@@ -10,7 +10,8 @@ use member::{Body, Member, Version, VersionMonitor};
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
 
-use crate::node::Node;
+use crate::node::{Leadership, Local, Proposer};
+use crate::peer_client::Peers;
 use net::CallError;
 
 /// The time between polls. A new leader also polls immediately.
@@ -18,12 +19,12 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Applies `--max-cluster-version`. A cluster that is beyond it is no reason to refuse to start: after a power cut, that
 /// would stop every member.
-pub(crate) fn limit(node: &Node, config: &config::Config) {
+pub(crate) fn limit(cluster: &member::Cluster, config: &config::Config) {
     let Ok(max) = format!("{}.0", config.max_cluster_version).parse::<Version>() else {
         return;
     };
-    node.cluster().limit_version(max);
-    if let Some(version) = node.cluster().version().filter(|version| *version > max) {
+    cluster.limit_version(max);
+    if let Some(version) = cluster.version().filter(|version| *version > max) {
         log::error(
             "the cluster version is already above --max-cluster-version: etcd of that version cannot replace a member \
              before a downgrade",
@@ -35,86 +36,98 @@ pub(crate) fn limit(node: &Node, config: &config::Config) {
     }
 }
 
-/// Runs until the member stops.
-pub(crate) async fn monitor(node: Arc<Node>) {
-    let mut agreement = VersionMonitor::default();
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
-            () = node.leadership().wait_elected() => {}
-        }
-        if node.leads() && node.cluster().members().len() > 1 {
-            update_cluster_version(&node, &mut agreement).await;
-        }
-    }
+/// Asks the members for their versions.
+#[derive(Clone)]
+pub(super) struct VersionPoller {
+    pub local: Arc<Local>,
+    pub peers: Peers,
+    pub leadership: Arc<Leadership>,
+    pub proposer: Arc<Proposer>,
 }
 
-async fn update_cluster_version(node: &Arc<Node>, agreement: &mut VersionMonitor) {
-    let lowest = fetch_versions(node)
-        .await
-        .and_then(|all| all.into_iter().map(Version::without_patch).min());
-    // This member may have lost leadership during the poll.
-    if !node.leads() {
-        return;
+impl VersionPoller {
+    /// Runs until the member stops.
+    pub(crate) async fn monitor(self) {
+        let mut agreement = VersionMonitor::default();
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(INTERVAL) => {}
+                () = self.leadership.wait_elected() => {}
+            }
+            if self.local.leads() && self.local.cluster.members().len() > 1 {
+                self.update_cluster_version(&mut agreement).await;
+            }
+        }
     }
-    let Some(version) = agreement.poll(lowest, node.cluster()) else {
-        return;
-    };
-    log::info("updating cluster version using v3 API", &[field("to", version.to_string())]);
-    if let Err(status) = node.propose(Body::ClusterVersionSet, &member::set_version(version)).await {
-        log::warn("failed to update cluster version", &[error_field(&status)]);
-    }
-}
 
-/// Ends a downgrade once all members run its target version. It checks every `interval`, or never if that is 0.
-pub(crate) async fn end_downgrades(node: Arc<Node>, interval: Duration) {
-    if interval.is_zero() {
-        return;
-    }
-    loop {
-        tokio::time::sleep(interval).await;
-        if !node.leads() || !node.cluster().downgrade().enabled {
-            continue;
+    async fn update_cluster_version(&self, agreement: &mut VersionMonitor) {
+        let lowest = self
+            .fetch_versions()
+            .await
+            .and_then(|all| all.into_iter().map(Version::without_patch).min());
+        // This member may have lost leadership during the poll.
+        if !self.local.leads() {
+            return;
         }
-        let versions = fetch_versions(&node).await;
-        let downgrade = node.cluster().downgrade();
-        if !versions.is_some_and(|versions| member::is_downgraded(&versions, &downgrade)) {
-            continue;
-        }
-        log::info(
-            "the cluster has been downgraded",
-            &[field("cluster-version", &downgrade.target_version)],
-        );
-        if let Err(status) = node.propose(Body::DowngradeInfoSet, &member::set_downgrade(None)).await {
-            log::warn("failed to cancel downgrade", &[error_field(&status)]);
+        let Some(version) = agreement.poll(lowest, &self.local.cluster) else {
+            return;
+        };
+        log::info("updating cluster version using v3 API", &[field("to", version.to_string())]);
+        if let Err(status) = self.proposer.propose(Body::ClusterVersionSet, &member::set_version(version)).await {
+            log::warn("failed to update cluster version", &[error_field(&status)]);
         }
     }
-}
 
-/// The server versions of all members; `None` if any of them does not respond.
-async fn fetch_versions(node: &Arc<Node>) -> Option<Vec<Version>> {
-    let mut requests = JoinSet::new();
-    for member in node.cluster().members() {
-        if member.id() != node.member_id() {
-            let node = node.clone();
-            requests.spawn(async move { version_of(&node, &member).await });
+    /// Ends a downgrade once all members run its target version. It checks every `interval`, or never if that is 0.
+    pub(crate) async fn end_downgrades(self, interval: Duration) {
+        if interval.is_zero() {
+            return;
+        }
+        loop {
+            tokio::time::sleep(interval).await;
+            if !self.local.leads() || !self.local.cluster.downgrade().enabled {
+                continue;
+            }
+            let versions = self.fetch_versions().await;
+            let downgrade = self.local.cluster.downgrade();
+            if !versions.is_some_and(|versions| member::is_downgraded(&versions, &downgrade)) {
+                continue;
+            }
+            log::info(
+                "the cluster has been downgraded",
+                &[field("cluster-version", &downgrade.target_version)],
+            );
+            if let Err(status) = self.proposer.propose(Body::DowngradeInfoSet, &member::set_downgrade(None)).await {
+                log::warn("failed to cancel downgrade", &[error_field(&status)]);
+            }
         }
     }
-    let local = Some(node.cluster().offered_version());
-    requests.join_all().await.into_iter().chain([local]).collect()
-}
 
-async fn version_of(node: &Node, member: &Member) -> Option<Version> {
-    for url in &member.peer_urls {
-        match node.peers().version(url, node.limits().request_timeout).await {
-            Ok(versions) => match versions.server() {
-                Some(version) => return Some(version),
-                None => warn(member.id(), &CallError::Answer(format!("{:?} is not a version", versions.server))),
-            },
-            Err(error) => warn(member.id(), &error),
+    /// The server versions of all members; `None` if any of them does not respond.
+    async fn fetch_versions(&self) -> Option<Vec<Version>> {
+        let mut requests = JoinSet::new();
+        for member in self.local.cluster.members() {
+            if member.id() != self.local.member_id {
+                let poller = self.clone();
+                requests.spawn(async move { poller.version_of(&member).await });
+            }
         }
+        let local = Some(self.local.cluster.offered_version());
+        requests.join_all().await.into_iter().chain([local]).collect()
     }
-    None
+
+    async fn version_of(&self, member: &Member) -> Option<Version> {
+        for url in &member.peer_urls {
+            match self.peers.version(url, self.local.limits.request_timeout).await {
+                Ok(versions) => match versions.server() {
+                    Some(version) => return Some(version),
+                    None => warn(member.id(), &CallError::Answer(format!("{:?} is not a version", versions.server))),
+                },
+                Err(error) => warn(member.id(), &error),
+            }
+        }
+        None
+    }
 }
 
 fn warn(id: MemberId, error: &CallError) {

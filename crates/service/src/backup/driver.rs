@@ -13,8 +13,7 @@ use tokio::sync::oneshot;
 
 use super::entries::WalEntries;
 use super::snapshots::Pinned;
-use super::{Handle, Settings, WalHold};
-use crate::node::Node;
+use super::{Handle, Settings, Source, WalHold};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// For the segments of a backlog.
@@ -31,7 +30,7 @@ pub(crate) enum Input {
 }
 
 pub(crate) struct Driver {
-    node: Arc<Node>,
+    source: Arc<Source>,
     uploader: Uploader,
     entries: WalEntries,
     settings: Settings,
@@ -42,7 +41,12 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(node: &Arc<Node>, settings: Settings, handle: Handle, hold: Arc<WalHold>) -> io::Result<Driver> {
+    pub(crate) fn new(
+        source: &Arc<Source>,
+        settings: Settings,
+        handle: Handle,
+        hold: Arc<WalHold>,
+    ) -> io::Result<Driver> {
         let mut state = State::load(&settings.disk, &settings.member_dir).unwrap_or_else(|error| {
             let fields = [
                 field("path", State::path(&settings.member_dir).display().to_string()),
@@ -58,7 +62,7 @@ impl Driver {
         let uploader_settings = backup::Settings {
             target: handle.target.clone(),
             meta: Meta {
-                cluster: node.cluster_id().0,
+                cluster: source.local.cluster_id.0,
                 recipients: settings.target.recipients().id(),
             },
             interval: settings.interval,
@@ -68,11 +72,11 @@ impl Driver {
         };
         let start_lane = |lane: Lane| {
             let (sender, requests) = channel();
-            let (node, target, handle) = (node.clone(), settings.target.clone(), handle.clone());
+            let (source, target, handle) = (source.clone(), settings.target.clone(), handle.clone());
             let name = format!("backup-{}", lane as usize);
             let serve = move || {
                 for request in requests {
-                    let result = execute(&request, &node, &target, &handle.pinned);
+                    let result = execute(&request, &source, &target, &handle.pinned);
                     handle.send(Input::Finished(lane, result.map_err(|error| error.to_string())));
                 }
             };
@@ -80,17 +84,17 @@ impl Driver {
         };
         // On two saturated cores, one thread gets too small a share to keep up. Larger hosts keep cores for requests.
         let threads = host::workers() / 2 + 1;
-        let scrubbed = node.clone();
+        let damage = source.damage.clone();
         Ok(Driver {
-            node: node.clone(),
+            source: source.clone(),
             uploader: Uploader::new(uploader_settings, state)
                 .with_compression_threads(threads)
                 .with_memory_budget(host::memory_budget(MEMORY_BUDGET)),
             entries: WalEntries::new(
                 settings.disk.clone(),
                 settings.wal_dir.clone(),
-                node.progress().clone(),
-                Box::new(move || scrubbed.request_scrub()),
+                source.local.progress.clone(),
+                Box::new(move || damage.request_scrub()),
             ),
             lanes: Lane::ALL.into_iter().map(start_lane).collect::<io::Result<_>>()?,
             settings,
@@ -141,7 +145,7 @@ impl Driver {
             Input::Observed(observation) => self.uploader.observe(&observation),
             Input::Finished(lane, result) => self.uploader.finish(self.handle.started.elapsed(), lane, result),
             Input::Snapshot(waiter) => {
-                self.handle.observe(&self.node, None);
+                self.handle.observe(&self.source, None);
                 self.waiters.push((self.uploader.request_snapshot(), waiter));
             }
             Input::Stop => self.uploader.stop(),
@@ -168,10 +172,10 @@ impl Driver {
     }
 }
 
-fn execute(request: &Request, node: &Arc<Node>, target: &Target, pinned: &Pinned) -> io::Result<Response> {
+fn execute(request: &Request, source: &Arc<Source>, target: &Target, pinned: &Pinned) -> io::Result<Response> {
     let done = match request {
         Request::Target(request) => return request.execute(target),
-        Request::Pin => return pinned.pin(node).map(Response::Pinned),
+        Request::Pin => return pinned.pin(source).map(Response::Pinned),
         Request::UploadPinned { history, file } => pinned.upload(target, &format!("{history}/{file}")),
         Request::Release => Ok(()),
     };

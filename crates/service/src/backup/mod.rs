@@ -25,7 +25,7 @@ use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 use world::DynDisk;
 
-use crate::node::{BackupControl, Node};
+use crate::node::{BackupControl, Commits, Copies, Damage, Diagnostics, Local, Reads};
 use driver::{Driver, Input};
 pub(crate) use hold::WalHold;
 use snapshots::Pinned;
@@ -61,15 +61,25 @@ pub(crate) struct Handle {
     pinned: Arc<Pinned>,
 }
 
+/// The parts of the member that the backup uses.
+pub(crate) struct Source {
+    pub local: Arc<Local>,
+    pub reads: Arc<Reads>,
+    pub commits: Arc<Commits>,
+    pub damage: Arc<Damage>,
+    pub copies: Arc<Copies>,
+    pub diagnostics: Arc<Diagnostics>,
+}
+
 /// The running backup.
 pub(crate) struct Backup {
-    node: Arc<Node>,
+    source: Arc<Source>,
     handle: Handle,
     flushed: Receiver<()>,
 }
 
 /// Starts the backup of a member.
-pub(crate) fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io::Result<Backup> {
+pub(crate) fn start(source: Arc<Source>, settings: Settings, hold: Arc<WalHold>) -> std::io::Result<Backup> {
     let target = settings.target.to_string();
     let fields = [
         field("target", &target),
@@ -85,9 +95,9 @@ pub(crate) fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> 
         log::warn("part of --backup-to has no effect", &[field("problem", warning)]);
     }
     if let Some(directory) = settings.target.directory() {
-        let node = node.clone();
+        let source = source.clone();
         // A file system can hang.
-        tokio::task::spawn_blocking(move || node.metrics().backup_ephemeral.set(is_overlay(&directory).into()));
+        tokio::task::spawn_blocking(move || source.local.metrics.backup_ephemeral.set(is_overlay(&directory).into()));
     }
     let ((inputs, received), (done, flushed)) = (channel(), channel());
     let handle = Handle {
@@ -98,18 +108,18 @@ pub(crate) fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> 
         pinned: Arc::default(),
     };
     let member_dir = settings.member_dir.clone();
-    let mut driver = Driver::new(&node, settings, handle.clone(), hold)?;
+    let mut driver = Driver::new(&source, settings, handle.clone(), hold)?;
     // The first status needs the saved state and the time, or it would hide the lag from before the restart.
-    handle.observe(&node, None);
+    handle.observe(&source, None);
     driver.publish_first_status(&received);
-    node.set_backup(handle.clone());
-    tokio::spawn(sample(node.clone(), handle.clone()));
-    tokio::spawn(monitor(node.clone(), handle.clone(), member_dir));
+    source.diagnostics.set_backup(handle.clone());
+    tokio::spawn(sample(source.clone(), handle.clone()));
+    tokio::spawn(monitor(source.clone(), handle.clone(), member_dir));
     host::spawn_thread("backup", move || {
         driver.run(&received);
         let _ = done.send(());
     })?;
-    Ok(Backup { node, handle, flushed })
+    Ok(Backup { source, handle, flushed })
 }
 
 fn is_overlay(path: &Path) -> bool {
@@ -120,7 +130,7 @@ fn is_overlay(path: &Path) -> bool {
 impl Backup {
     /// Uploads every applied entry, unless the target fails or takes too long.
     pub(crate) fn stop(self) {
-        let last = self.handle.observe(&self.node, None);
+        let last = self.handle.observe(&self.source, None);
         self.handle.send(Input::Stop);
         let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
         let restorable = self.handle.status.lock().restorable.map_or(0, |position| position.index);
@@ -137,8 +147,8 @@ impl Handle {
         let _ = self.inputs.send(input);
     }
 
-    fn observe(&self, node: &Node, confirmed: Option<Duration>) -> Position {
-        let (position, members) = (node.progress().position(), node.cluster().members());
+    fn observe(&self, source: &Source, confirmed: Option<Duration>) -> Position {
+        let (position, members) = (source.local.progress.position(), source.local.cluster.members());
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let ids = members.iter().map(|member| member.id);
         let applied = Position {
@@ -151,7 +161,7 @@ impl Handle {
             applied,
             consistent_index: position.consistent_index.0,
             confirmed,
-            rank: ::backup::uploader_rank(node.member_id().0, node.progress().leader(), ids),
+            rank: ::backup::uploader_rank(source.local.member_id.0, source.local.progress.leader(), ids),
             is_alone: members.len() == 1,
         };
         self.send(Input::Observed(observation));
@@ -186,26 +196,26 @@ impl BackupControl for Handle {
 }
 
 /// Observes the member until it stops.
-async fn sample(node: Arc<Node>, handle: Handle) {
+async fn sample(source: Arc<Source>, handle: Handle) {
     loop {
         let read_started = handle.started.elapsed();
         // The read continues after a timeout, so that a slow cluster still confirms.
         let mut confirmation =
-            std::pin::pin!(async { node.progress().leader() != 0 && node.read_index().await.is_ok() });
+            std::pin::pin!(async { source.local.progress.leader() != 0 && source.reads.read_index().await.is_ok() });
         let is_confirmed = loop {
             match tokio::time::timeout(CONFIRM_TIMEOUT, &mut confirmation).await {
                 Ok(is_confirmed) => break is_confirmed,
-                Err(_) => drop(handle.observe(&node, None)),
+                Err(_) => drop(handle.observe(&source, None)),
             }
         };
-        handle.observe(&node, is_confirmed.then_some(read_started));
+        handle.observe(&source, is_confirmed.then_some(read_started));
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 
 /// Publishes the metrics and guards the pinned view. Separate from the driver, which may be stuck on a disk.
-async fn monitor(node: Arc<Node>, handle: Handle, spool_dir: PathBuf) {
-    let (metrics, labels) = (node.metrics(), [&*handle.target]);
+async fn monitor(source: Arc<Source>, handle: Handle, spool_dir: PathBuf) {
+    let (metrics, labels) = (&source.local.metrics, [&*handle.target]);
     let mut previous = Status::default();
     let mut was_late = false;
     loop {
@@ -231,7 +241,7 @@ async fn monitor(node: Arc<Node>, handle: Handle, spool_dir: PathBuf) {
             _ => {}
         }
         (previous, was_late) = (status, is_late);
-        if handle.pinned.should_spool(node.backend().size()) {
+        if handle.pinned.should_spool(source.local.backend.size()) {
             let (pinned, directory) = (handle.pinned.clone(), spool_dir.clone());
             tokio::task::spawn_blocking(move || pinned.spool(&directory));
         }

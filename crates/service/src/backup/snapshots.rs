@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::hold::has_room;
-use crate::node::{DatabaseCopy, Node};
+use crate::node::DatabaseCopy;
 use crate::queues::CommitCommand;
 
 /// The size of one read from the database.
@@ -58,24 +58,25 @@ impl Pinned {
         }
     }
 
-    pub(crate) fn pin(&self, node: &Arc<Node>) -> io::Result<Position> {
+    pub(crate) fn pin(&self, source: &super::Source) -> io::Result<Position> {
         let (done, committed) = oneshot::channel();
         let stopped = || io::Error::other("the member is stopping");
-        node.committer().send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
+        source.commits.send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
         committed.blocking_recv().map_err(|_| stopped())?;
-        let view = node.backend().view().committed();
-        let copy = DatabaseCopy::new(node, &view, Urgency::Routine);
+        let view = source.local.backend.view().committed();
+        let copy = DatabaseCopy::new(&source.copies, &view, Urgency::Routine);
         self.hurry_for_callers(&copy);
         copy.prepare_blocking().map_err(|status| io::Error::other(status.message))?;
         let (index, _) = view.applied().ok_or_else(|| io::Error::other("the database is empty"))?;
         let revision = revision(&view).map_err(io::Error::other)?;
-        let database_size = node.backend().size();
+        let database_size = source.local.backend.size();
         *self.image.lock() = Some(Image {
             size: view.image_size(),
             source: Source::View(copy),
             uploaded: 0,
             progressed: Instant::now(),
-            max_database_size: database_size + node.quota().bytes().saturating_sub(database_size) / HEADROOM_DIVISOR,
+            max_database_size: database_size
+                + source.local.quota.bytes().saturating_sub(database_size) / HEADROOM_DIVISOR,
         });
         let index = index.0;
         Ok(Position { index, revision })

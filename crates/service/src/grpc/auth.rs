@@ -25,7 +25,7 @@ pub(crate) async fn propose(node: Arc<Node>, caller: Caller, body: Body, message
     if let Request::Auth(AuthRequest::AuthRoleAdd(role)) = &request {
         check_name(&role.name)?;
     }
-    encode_response(&node, node.propose_for(&caller, body, &message).await?)
+    encode_response(&node, node.proposer.propose_for(&caller, body, &message).await?)
 }
 
 fn encode_response(node: &Node, response: Response) -> Result<Encoded, Status> {
@@ -49,7 +49,7 @@ fn encode_response(node: &Node, response: Response) -> Result<Encoded, Status> {
             asker: auth_info,
             simple_token,
         } => {
-            let token = node.token_for(&auth_info, simple_token)?;
+            let token = node.callers.token_for(&auth_info, simple_token)?;
             Encoded::message(&pb::AuthenticateResponse { header, token })
         }
     })
@@ -60,20 +60,25 @@ pub(crate) async fn add_user(node: Arc<Node>, caller: Caller, message: Bytes) ->
     let mut request: pb::AuthUserAddRequest = decode(message)?;
     check_name(&request.name)?;
     if !request.options.is_some_and(|options| options.no_password) {
-        request.hashed_password = node.hash_password(&caller, std::mem::take(&mut request.password)).await?;
+        request.hashed_password = node.callers.hash_password(&caller, std::mem::take(&mut request.password)).await?;
     }
-    encode_response(&node, node.propose_for(&caller, Body::AuthUserAdd, &encode(&request)).await?)
+    encode_response(
+        &node,
+        node.proposer.propose_for(&caller, Body::AuthUserAdd, &encode(&request)).await?,
+    )
 }
 
 /// Handles UserChangePassword. After a change to an empty password, no password authenticates the user.
 pub(crate) async fn change_password(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::AuthUserChangePasswordRequest = decode(message)?;
     if !request.password.is_empty() {
-        request.hashed_password = node.hash_password(&caller, std::mem::take(&mut request.password)).await?;
+        request.hashed_password = node.callers.hash_password(&caller, std::mem::take(&mut request.password)).await?;
     }
     encode_response(
         &node,
-        node.propose_for(&caller, Body::AuthUserChangePassword, &encode(&request)).await?,
+        node.proposer
+            .propose_for(&caller, Body::AuthUserChangePassword, &encode(&request))
+            .await?,
     )
 }
 
@@ -81,16 +86,16 @@ pub(crate) async fn change_password(node: Arc<Node>, caller: Caller, message: By
 /// prefix. If the auth revision changes in between, it verifies the password again, until the request timeout.
 pub(crate) async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::AuthenticateRequest = decode(message)?;
-    node.read_index().await?;
-    let deadline = Instant::now() + node.limits().request_timeout;
+    node.reads.read_index().await?;
+    let deadline = Instant::now() + node.limits.request_timeout;
     loop {
         let checked_revision = check_password(&node, &caller, &request).await?;
         let entry = pb::InternalAuthenticateRequest {
             name: request.name.clone(),
             password: String::new(),
-            simple_token: node.simple_token_prefix(),
+            simple_token: node.callers.simple_token_prefix(),
         };
-        let response = node.propose(Body::Authenticate, &encode(&entry)).await?;
+        let response = node.proposer.propose(Body::Authenticate, &encode(&entry)).await?;
         match &response {
             Response::Auth(_, AuthResponse::Authenticated { asker: auth_info, .. })
                 if auth_info.revision != checked_revision =>
@@ -114,11 +119,11 @@ async fn check_password(node: &Node, caller: &Caller, request: &pb::Authenticate
         }
         status
     };
-    let (stored_hash, revision) = node.auth().password_of(&request.name).map_err(log_rejection)?;
+    let (stored_hash, revision) = node.auth.password_of(&request.name).map_err(log_rejection)?;
     let given = request.password.clone();
     // Verifying costs a bcrypt hash, which must not block a connection thread.
     let compare = move || member::password_matches(&given, &stored_hash);
-    if node.pools().passwords.run(caller.client(), compare).await? {
+    if node.pools.passwords.run(caller.client(), compare).await? {
         Ok(revision)
     } else {
         Err(log_rejection(Error::AuthFailed.into()))

@@ -9,18 +9,21 @@ use http2::Encoded;
 use crate::node::Node;
 
 pub(crate) async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
-    let response = node.backup().map_or_else(BackupStatusResponse::default, |backup| backup.report());
+    let response = node
+        .diagnostics
+        .backup()
+        .map_or_else(BackupStatusResponse::default, |backup| backup.report());
     Ok(Encoded::message(&response))
 }
 
 pub(crate) async fn snapshot(node: Arc<Node>) -> Result<Encoded, Status> {
     let disabled = || Status::new(Code::FailedPrecondition, "this member has no --backup-to");
-    let backup = node.backup().ok_or_else(disabled)?;
+    let backup = node.diagnostics.backup().ok_or_else(disabled)?;
     // The snapshot must include every write that the caller has seen acknowledged.
-    node.read_index().await?;
+    node.reads.read_index().await?;
     tokio::select! {
         taken = backup.snapshot() => taken.map_err(|error| Status::new(Code::Aborted, error))?,
-        () = node.wait_leaving() => return Err(Error::Stopped.into()),
+        () = node.departure.wait_leaving() => return Err(Error::Stopped.into()),
     }
     Ok(Encoded::message(&backup.report()))
 }

@@ -29,18 +29,18 @@ const LARGE_READ_BYTES: u64 = 16 << 20;
 const SMALL_READ: (u64, Duration) = (128 << 10, Duration::from_millis(5));
 
 pub(crate) async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
-    Ok(Encoded::message(&node.report()))
+    Ok(Encoded::message(&node.diagnostics.report()))
 }
 
 pub(crate) async fn metrics(node: Arc<Node>) -> Result<Encoded, Status> {
-    let text = String::from_utf8_lossy(&render(&node.metrics().collect(), Format::Text)).into_owned();
+    let text = String::from_utf8_lossy(&render(&node.metrics.collect(), Format::Text)).into_owned();
     Ok(Encoded::message(&MetricsResponse { text }))
 }
 
 pub(crate) async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: SpaceRequest = decode(message)?;
-    let mut space = node.store().space(&request.prefix, key_name);
-    let table = node.prefix_quotas().table();
+    let mut space = node.store.space(&request.prefix, key_name);
+    let table = node.prefix_quotas.table();
     let mut nested_shares = HashMap::new();
     for quota in table.quotas() {
         let share = nested_shares.entry(row_under(quota.prefix, &request.prefix)).or_insert(0.0);
@@ -57,9 +57,9 @@ pub(crate) async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, St
 
 pub(crate) async fn quotas(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     if decode::<QuotasRequest>(message)?.linearizable {
-        node.read_index().await?;
+        node.reads.read_index().await?;
     }
-    let table = node.prefix_quotas().table();
+    let table = node.prefix_quotas.table();
     let quotas = table.quotas().map(|quota| PrefixQuota {
         prefix: escape(quota.prefix),
         max_bytes: quota.limits.bytes.unwrap_or(0),
@@ -87,18 +87,15 @@ pub(crate) async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, 
             "too many traffic samples are running; stop another etcdctl top",
         )
     };
-    let (sample, started) = (
-        node.recorder().traffic.sample(by, &request.prefix).ok_or_else(busy)?,
-        Instant::now(),
-    );
+    let (sample, started) = (node.recorder.traffic.sample(by, &request.prefix).ok_or_else(busy)?, Instant::now());
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(request.duration_ms)) => {}
-        () = node.wait_leaving() => return Err(Error::Stopped.into()),
+        () = node.departure.wait_leaving() => return Err(Error::Stopped.into()),
     }
     // That visits every watcher, and may verify each stream's token.
     let (counting, counter) = (node.clone(), sample.counter());
     let duration_ms = started.elapsed().as_millis() as u64;
-    let counted = tokio::task::spawn_blocking(move || counting.count_watchers(&counter)).await;
+    let counted = tokio::task::spawn_blocking(move || counting.diagnostics.count_watchers(&counter)).await;
     counted.map_err(|_| Error::Stopped)?;
     Ok(Encoded::message(&TrafficResponse {
         duration_ms,
@@ -120,8 +117,8 @@ pub(super) fn record_refusal(node: &Node, method: Method, request: &[u8], caller
             compare_failed: false,
             is_error: true,
         };
-        let client = node.traffic_client(caller);
-        exchange.operations(|key, counts| node.recorder().traffic.count(key, &client, counts));
+        let client = node.diagnostics.traffic_client(caller);
+        exchange.operations(|key, counts| node.recorder.traffic.count(key, &client, counts));
     }
 }
 
@@ -155,7 +152,7 @@ pub(super) fn record_failure(
         address,
         request_bytes: request.len(),
     };
-    node.recorder().failures.add(node.now(), &failed);
+    node.recorder.failures.add(node.now(), &failed);
 }
 
 /// Records a finished KV request.
@@ -166,7 +163,7 @@ pub(super) fn record(
     address: Option<SocketAddr>,
     took: Duration,
 ) {
-    let recorder = node.recorder();
+    let recorder = &node.recorder;
     exchange.operations(|key, counts| recorder.traffic.count(key, client, counts));
     recorder
         .stages
@@ -196,5 +193,5 @@ pub(super) fn record(
 fn visited_keys(node: &Node, exchange: &Exchange<'_>) -> Option<u64> {
     let request =
         (exchange.method == Method::Range).then(|| <RangeRequest as prost::Message>::decode(exchange.request))?;
-    node.store().estimate_visits(&request.ok()?).ok()
+    node.store.estimate_visits(&request.ok()?).ok()
 }

@@ -22,7 +22,7 @@ pub(crate) async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded
         Ok(DowngradeAction::Validate) => drop(validate(&node, &request.version).await?),
         Ok(DowngradeAction::Enable) => {
             let target = validate(&node, &request.version).await?;
-            node.propose(Body::DowngradeInfoSet, &set_downgrade(Some(target))).await?;
+            node.proposer.propose(Body::DowngradeInfoSet, &set_downgrade(Some(target))).await?;
         }
         // As in etcd, a failure is only logged: the client gets a success even if there was nothing to cancel.
         Ok(DowngradeAction::Cancel) => {
@@ -32,7 +32,7 @@ pub(crate) async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded
         }
         Err(_) => return Err(Status::new(Code::Unknown, "etcdserver: unknown method")),
     }
-    let version = node.cluster().version().ok_or(Error::ClusterVersionUnavailable)?;
+    let version = node.cluster.version().ok_or(Error::ClusterVersionUnavailable)?;
     Ok(Encoded::message(&pb::DowngradeResponse {
         header: Some(node.header(0)),
         version: format!("{}.{}", version.major, version.minor),
@@ -43,21 +43,21 @@ pub(crate) async fn downgrade(node: Arc<Node>, message: Bytes) -> Result<Encoded
 async fn validate(node: &Node, text: &str) -> Result<Version, Status> {
     let parsed = text.parse().or_else(|_| format!("{text}.0").parse::<Version>());
     let target = parsed.map_err(|_| Error::WrongDowngradeVersionFormat)?.without_patch();
-    node.read_index().await?;
-    let current = node.cluster().version().ok_or(Error::ClusterVersionUnavailable)?;
+    node.reads.read_index().await?;
+    let current = node.cluster.version().ok_or(Error::ClusterVersionUnavailable)?;
     if target.major != current.major || Some(target.minor) != current.minor.checked_sub(1) {
         return Err(Error::InvalidDowngradeTargetVersion.into());
     }
-    if node.cluster().downgrade().enabled {
+    if node.cluster.downgrade().enabled {
         return Err(Error::DowngradeInProcess.into());
     }
     Ok(target)
 }
 
 async fn cancel(node: &Node) -> Result<(), Status> {
-    node.read_index().await?;
-    if !node.cluster().downgrade().enabled {
+    node.reads.read_index().await?;
+    if !node.cluster.downgrade().enabled {
         return Err(Error::NoInflightDowngrade.into());
     }
-    node.propose(Body::DowngradeInfoSet, &set_downgrade(None)).await.map(drop)
+    node.proposer.propose(Body::DowngradeInfoSet, &set_downgrade(None)).await.map(drop)
 }

@@ -33,6 +33,7 @@ impl Rpc for Services {
         if let Some(index) = self.method_index(call.path) {
             let (caller, error) = (Caller::Gateway(call.metadata), Status::new(api::Code::PermissionDenied, reason));
             self.node
+                .auditor
                 .record_call(&api::METHODS[index], &caller, &Bytes::new(), Some(&error), None);
         }
     }
@@ -41,7 +42,7 @@ impl Rpc for Services {
         let Some(index) = self.method_index(call.path) else {
             return Box::pin(std::future::ready(Err(unknown_method(call.path))));
         };
-        let metrics = CallMetrics::begin(self.node.metrics(), index);
+        let metrics = CallMetrics::begin(&self.node.metrics, index);
         metrics.received(request.len());
         let reply = self.handle_unary(index, Caller::Gateway(call.metadata), request);
         Box::pin(async move {
@@ -67,7 +68,7 @@ impl Rpc for Services {
         let Some(index) = self.method_index(call.path) else {
             return Box::pin(std::future::ready(Err(unknown_method(call.path))));
         };
-        let metrics = Arc::new(CallMetrics::begin(self.node.metrics(), index));
+        let metrics = Arc::new(CallMetrics::begin(&self.node.metrics, index));
         let (requests, responses) = (
             Requests::Gateway(requests, Some(metrics.clone())),
             Responses::Gateway(responses, Some(metrics.clone())),
@@ -81,7 +82,7 @@ impl Rpc for Services {
     }
 
     fn take_time(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<Result<(), Status>> {
-        let reads = self.node.pools().reads.clone();
+        let reads = self.node.pools.reads.clone();
         Box::pin(async move { reads.finish(work).await })
     }
 }

@@ -19,7 +19,7 @@ const SERVICES: [&str; 1] = [""];
 /// As in etcd, a stall does not count: this status is a common liveness probe, and a client that follows it would not
 /// use its only endpoint even for serializable reads.
 fn status(node: &Node) -> HealthCheckResponse {
-    let status = match node.unhealthy_cause() {
+    let status = match node.redirects.unhealthy_cause() {
         Some(Cause::Damaged) => ServingStatus::NotServing,
         _ => ServingStatus::Serving,
     };
@@ -54,7 +54,7 @@ pub(crate) async fn watch(node: &Node, mut requests: Requests, responses: Respon
         responses.send(Encoded::message(&sent)).await?;
         tokio::select! {
             () = responses.closed() => return Ok(()),
-            () = node.watch_fitness(|| (current() != sent).then_some(())) => {}
+            () = node.redirects.watch_fitness(|| (current() != sent).then_some(())) => {}
         }
     }
 }

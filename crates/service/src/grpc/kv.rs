@@ -48,7 +48,7 @@ pub(crate) fn range(
         Ok(request) => request,
         Err(status) => return reply_now(tracker, Err(status)),
     };
-    let tries_inline = (request.serializable || node.reads_are_local()) && !node.auth().is_enabled();
+    let tries_inline = (request.serializable || node.reads.are_local()) && !node.auth.is_enabled();
     let started = tracker.mark_read(RequestType::Range);
     if tries_inline && let Some(result) = cold::if_cached(|| try_short_range(node, &request, started)).flatten() {
         return reply_now(tracker, result);
@@ -56,10 +56,11 @@ pub(crate) fn range(
     let node = node.clone();
     reply_later(tracker, async move {
         if !request.serializable && is_direct {
-            node.read_index_unless(|waited| redirect::displaced_read(&node, &caller, &message, waited))
+            node.reads
+                .read_index_unless(|waited| redirect::displaced_read(&node, &caller, &message, waited))
                 .await?;
         } else if !request.serializable {
-            node.read_index().await?;
+            node.reads.read_index().await?;
         }
         range_async(node, &caller, request).await
     })
@@ -69,7 +70,7 @@ pub(crate) fn range(
 async fn range_async(node: Arc<Node>, caller: &Caller, request: pb::RangeRequest) -> Result<Encoded, Status> {
     let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_read(auth_info, &request.key, &request.range_end);
     let read = || range_local(node.clone(), caller.client(), request.clone());
-    node.read_authorized(caller, check, read).await
+    node.callers.read_authorized(caller, check, read).await
 }
 
 /// Reads the local store. A short read runs in the connection's task. Any other runs on a thread pool, so that it
@@ -80,7 +81,8 @@ async fn range_local(node: Arc<Node>, client: Client, request: pb::RangeRequest)
         Some(result) => result,
         None => {
             let (task_node, request) = (node.clone(), request.clone());
-            node.read_cold(client, move || try_short_range(&task_node, &request, started))
+            node.pools
+                .read_cold(client, move || try_short_range(&task_node, &request, started))
                 .await?
         }
     };
@@ -96,7 +98,7 @@ async fn range_local(node: Arc<Node>, client: Client, request: pb::RangeRequest)
             _ => FIRST_CHUNK_BYTES,
         };
         let opened = task_node
-            .store()
+            .store
             .open_range(request.clone(), task_node.header_without_revision(), first);
         finish_range(&task_node, opened, started)
     };
@@ -106,8 +108,9 @@ async fn range_local(node: Arc<Node>, client: Client, request: pb::RangeRequest)
     let chunks = Regenerator::in_chunks(move |offset| {
         let (cursor, node, task_node) = (cursor.clone(), node.clone(), node.clone());
         Box::pin(async move {
-            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(|error| task_node.read_error(error));
-            node.read_long(client, read)
+            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(|error| task_node.damage.read_error(error));
+            node.pools
+                .read_long(client, read)
                 .await
                 .flatten()
                 .map(Encoded::from_chunks)
@@ -126,7 +129,7 @@ fn to_retryable(status: Status) -> http2::Status {
 fn estimate_visits<'r>(node: &Node, ranges: impl IntoIterator<Item = &'r pb::RangeRequest>) -> Result<u64, Status> {
     ranges
         .into_iter()
-        .map(|range| node.store().estimate_visits(range).map_err(store_error))
+        .map(|range| node.store.estimate_visits(range).map_err(store_error))
         .sum()
 }
 
@@ -138,9 +141,9 @@ async fn read_large<T: Send + 'static>(
     read: impl Fn() -> T + Send + 'static,
 ) -> Result<T, Status> {
     if visits > EXPORT_KEYS {
-        node.pools().exports.run(client, read).await
+        node.pools.exports.run(client, read).await
     } else {
-        node.read_long(client, read).await
+        node.pools.read_long(client, read).await
     }
 }
 
@@ -155,7 +158,7 @@ fn reencoder(
         let (node, encode) = (node.clone(), encode.clone());
         Box::pin(async move {
             let task_node = node.clone();
-            let encoded = node.read_long(client, move || encode(&task_node)).await;
+            let encoded = node.pools.read_long(client, move || encode(&task_node)).await;
             encoded.and_then(|encoded| encoded).map_err(to_retryable)
         })
     })
@@ -169,7 +172,7 @@ fn decode_range(message: Bytes) -> Result<pb::RangeRequest, Status> {
 
 /// `None` if the read is too large for a connection's task.
 fn try_short_range(node: &Node, request: &pb::RangeRequest, started: Instant) -> Option<Result<Encoded, Status>> {
-    let found = node.store().range_if_short(request).transpose()?;
+    let found = node.store.range_if_short(request).transpose()?;
     let encoded = found.map(|response| encode_range_response(&response, node.header(response.revision)));
     Some(finish_range(node, encoded, started))
 }
@@ -184,10 +187,10 @@ fn encode_range_response(response: &mvcc::RangeResult, header: pb::ResponseHeade
 fn finish_range<T>(node: &Node, result: Result<T, mvcc::MvccError>, started: Instant) -> Result<T, Status> {
     // A cold read counts when it is repeated.
     if result.is_ok() || !cold::has_given_up() {
-        node.metrics().mvcc_range_total.inc();
-        node.metrics().range_took(result.is_ok(), started.elapsed());
+        node.metrics.mvcc_range_total.inc();
+        node.metrics.range_took(result.is_ok(), started.elapsed());
     }
-    result.map_err(|error| node.read_error(error))
+    result.map_err(|error| node.damage.read_error(error))
 }
 
 /// Handles RangeStream: a Range response in several messages, all at one revision.
@@ -198,15 +201,15 @@ pub(crate) async fn range_stream(
     responses: Responses,
 ) -> Result<(), Status> {
     let message = requests.single().await?;
-    if node.is_stalled() {
+    if node.redirects.is_stalled() {
         redirect::admit(&node, &caller, Method::RangeStream, &message).await?;
     }
-    if let Some(tracer) = node.tracer() {
+    if let Some(tracer) = node.tracer.get() {
         tracer.trace_message(&caller, Method::RangeStream, &message);
     }
     let request: pb::RangeRequest = decode(message.clone())?;
-    let account = node.traffic_client(&caller);
-    let count = |counts| node.recorder().traffic.count(&request.key, &account, &counts);
+    let account = node.diagnostics.traffic_client(&caller);
+    let count = |counts| node.recorder.traffic.count(&request.key, &account, &counts);
     count(Counts {
         reads: 1,
         request_bytes: message.len() as u64,
@@ -239,13 +242,13 @@ async fn send_chunks(
     mvcc::check::range(request)?;
     mvcc::check::range_stream(request)?;
     if !request.serializable {
-        node.read_index().await?;
+        node.reads.read_index().await?;
     }
     let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_read(auth_info, &request.key, &request.range_end);
     // Opening the stream fixes the revision of all its chunks.
-    let open = || std::future::ready(Ok(node.store().range_stream(request.clone())));
-    let opened = node.read_authorized(caller, check, open).await;
-    node.audit_stream(Method::RangeStream, caller, message, &opened);
+    let open = || std::future::ready(Ok(node.store.range_stream(request.clone())));
+    let opened = node.callers.read_authorized(caller, check, open).await;
+    node.auditor.record_stream(Method::RangeStream, caller, message, &opened);
     let chunks = Arc::new(Mutex::new(opened?));
     let client = caller.client();
     loop {
@@ -254,8 +257,8 @@ async fn send_chunks(
         responses.ready().await?;
         let (task_node, chunks) = (node.clone(), chunks.clone());
         let next = move || Some(chunks.lock().next()?.map(|chunk| stream_message(&task_node, client, chunk)));
-        let chunk = node.read_long(client, next).await?;
-        let Some(chunk) = chunk.transpose().map_err(|error| node.read_error(error))? else {
+        let chunk = node.pools.read_long(client, next).await?;
+        let Some(chunk) = chunk.transpose().map_err(|error| node.damage.read_error(error))? else {
             return Ok(());
         };
         on_chunk(chunk.len() as u64);
@@ -273,7 +276,10 @@ fn stream_message(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> 
     }
     let len = response.len();
     let read = move |task_node: &Node| {
-        let found = task_node.store().range(&request).map_err(|error| task_node.read_error(error))?;
+        let found = task_node
+            .store
+            .range(&request)
+            .map_err(|error| task_node.damage.read_error(error))?;
         Ok(encode_chunk(header, found.kvs, end.clone()))
     };
     response.regenerable(len, reencoder(node.clone(), client, read))
@@ -300,8 +306,8 @@ fn encode_chunk(header: pb::ResponseHeader, kvs: Vec<Bytes>, end: Option<mvcc::R
 pub(crate) async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::PutRequest = decode(message.clone())?;
     mvcc::check::put(&request)?;
-    node.check_quota(member::put_cost(&request)).await?;
-    match node.propose_within_quotas(&caller, Request::Put(request), message).await? {
+    node.proposer.check_quota(member::put_cost(&request)).await?;
+    match node.writes.write(&caller, Request::Put(request), message).await? {
         Response::Put(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -314,7 +320,7 @@ pub(crate) async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Resu
 pub(crate) async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
-    match node.propose_within_quotas(&caller, Request::DeleteRange(request), message).await? {
+    match node.writes.write(&caller, Request::DeleteRange(request), message).await? {
         Response::DeleteRange(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -329,7 +335,7 @@ pub(crate) fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller,
         Ok(request) => request,
         Err(status) => return reply_now(tracker, Err(status)),
     };
-    if let Err(error) = mvcc::check::txn(&request, node.limits().max_txn_ops) {
+    if let Err(error) = mvcc::check::txn(&request, node.limits.max_txn_ops) {
         return reply_now(tracker, Err(error.into()));
     }
     let node = node.clone();
@@ -338,12 +344,12 @@ pub(crate) fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller,
         return reply_later(tracker, async move { read_txn(node, &caller, request).await });
     }
     reply_later(tracker, async move {
-        node.check_quota(member::txn_cost(&request)).await?;
-        let precheck = Precheck::of(&request, node.cluster().version());
+        node.proposer.check_quota(member::txn_cost(&request)).await?;
+        let precheck = Precheck::of(&request, node.cluster.version());
         if precheck != Precheck::None {
             Box::pin(check_reads(&node, &caller, &request, precheck)).await?;
         }
-        match node.propose_within_quotas(&caller, Request::Txn(request), message).await? {
+        match node.writes.write(&caller, Request::Txn(request), message).await? {
             Response::Txn(response) => Ok(finish_txn(&node, response)),
             other => Err(unexpected_response(&other)),
         }
@@ -357,34 +363,40 @@ async fn check_reads(
     txn: &pb::TxnRequest,
     precheck: Precheck,
 ) -> Result<(), Status> {
-    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_txn(auth_info, txn, node.lessor());
+    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_txn(auth_info, txn, &node.lessor);
     // Kubernetes' transactions all read, and must not wait for a read index.
-    if precheck == Precheck::Permissions && check(node.auth(), &node.identify(caller).await?).is_ok() {
+    if precheck == Precheck::Permissions && check(&node.auth, &node.callers.identify(caller).await?).is_ok() {
         return Ok(());
     }
-    node.read_index().await?;
+    node.reads.read_index().await?;
     let validate = async || {
         let (task_node, txn) = (node.clone(), txn.clone());
-        let validate = move || task_node.store().validate_txn(&txn).map_err(|error| task_node.read_error(error));
-        node.read_long(caller.client(), validate).await?
+        let validate = move || {
+            task_node
+                .store
+                .validate_txn(&txn)
+                .map_err(|error| task_node.damage.read_error(error))
+        };
+        node.pools.read_long(caller.client(), validate).await?
     };
-    node.read_authorized(caller, check, validate).await
+    node.callers.read_authorized(caller, check, validate).await
 }
 
 async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> Result<Encoded, Status> {
     if !is_serializable(&request) {
-        node.read_index().await?;
+        node.reads.read_index().await?;
     }
-    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_txn(auth_info, &request, node.lessor());
-    node.read_authorized(caller, check, || txn_local(node.clone(), caller.client(), request.clone()))
+    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_txn(auth_info, &request, &node.lessor);
+    node.callers
+        .read_authorized(caller, check, || txn_local(node.clone(), caller.client(), request.clone()))
         .await
 }
 
 async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> Result<Encoded, Status> {
     let request = Arc::new(request);
-    let (store, txn) = (node.store().clone(), request.clone());
-    let short = node.read_short(client, move || store.txn_if_short(&txn)).await?;
-    if let Some(response) = short.map_err(|error| node.read_error(error))? {
+    let (store, txn) = (node.store.clone(), request.clone());
+    let short = node.pools.read_short(client, move || store.txn_if_short(&txn)).await?;
+    if let Some(response) = short.map_err(|error| node.damage.read_error(error))? {
         count_reads(&node, &request, &response);
         return Ok(finish_txn(&node, response));
     }
@@ -395,7 +407,7 @@ async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> 
     let visits = estimate_visits(&node, ranges)?;
     let task_node = node.clone();
     let read = move || {
-        let response = task_node.store().txn(&request).map_err(|error| task_node.read_error(error))?;
+        let response = task_node.store.txn(&request).map_err(|error| task_node.damage.read_error(error))?;
         count_reads(&task_node, &request, &response);
         Ok(finish_txn(&task_node, response))
     };
@@ -405,9 +417,9 @@ async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> 
 /// Updates the MVCC metrics. Each comparison counts as a range.
 fn count_reads(node: &Node, request: &pb::TxnRequest, response: &pb::TxnResponse) {
     let ranges = request.compare.len() + response.responses.len();
-    node.metrics().mvcc_range_total.add(ranges as u64);
+    node.metrics.mvcc_range_total.add(ranges as u64);
     if ranges > 1 {
-        node.metrics().mvcc_txn_total.inc();
+        node.metrics.mvcc_txn_total.inc();
     }
 }
 
@@ -429,10 +441,10 @@ fn finish_txn(node: &Node, mut response: pb::TxnResponse) -> Encoded {
 pub(crate) async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     // The applier validates the revision. Decoding here keeps malformed requests out of the Raft log.
     let request: pb::CompactionRequest = decode(message.clone())?;
-    match node.propose(Body::Compaction, &message).await? {
+    match node.proposer.propose(Body::Compaction, &message).await? {
         Response::Compaction(mut response) => {
             if request.physical {
-                node.compacted(request.revision).await?;
+                node.commits.compacted(request.revision).await?;
             }
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))

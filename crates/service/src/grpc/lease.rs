@@ -23,15 +23,15 @@ const MAX_RENEWALS: usize = 4096;
 /// Handles LeaseGrant. For ID 0, this member chooses the ID before it proposes, so that all members apply the same one.
 pub(crate) async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let mut request: pb::LeaseGrantRequest = decode(message.clone())?;
-    node.require_user(&caller).await?;
-    node.check_quota(member::lease_cost(&request)).await?;
+    node.callers.require_user(&caller).await?;
+    node.proposer.check_quota(member::lease_cost(&request)).await?;
     let raw = if request.id == 0 {
-        request.id = node.ids().next_lease().0;
+        request.id = node.ids.next_lease().0;
         encode(&request)
     } else {
         message
     };
-    match node.propose_for(&caller, Body::LeaseGrant, &raw).await? {
+    match node.proposer.propose_for(&caller, Body::LeaseGrant, &raw).await? {
         Response::LeaseGrant(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -43,8 +43,8 @@ pub(crate) async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
 /// Handles LeaseRevoke. It deletes the lease's keys, so it takes the path of a write.
 pub(crate) async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request = decode(message.clone())?;
-    node.require_user(&caller).await?;
-    match node.propose_within_quotas(&caller, Request::LeaseRevoke(request), message).await? {
+    node.callers.require_user(&caller).await?;
+    match node.writes.write(&caller, Request::LeaseRevoke(request), message).await? {
         Response::LeaseRevoke(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -68,7 +68,7 @@ pub(crate) async fn keep_alive(
     let is_overdue = || {
         waiting_since
             .lock()
-            .is_some_and(|since| node.now() > since + node.limits().election / 4)
+            .is_some_and(|since| node.now() > since + node.limits.election / 4)
     };
     let mut displaced = std::pin::pin!(redirect::displaced_renewals(&node, &caller, is_overdue));
     loop {
@@ -82,7 +82,7 @@ pub(crate) async fn keep_alive(
                 Ok(None) => end = Some(Ok(())),
                 Err(status) => {
                     if status.code != Code::Canceled {
-                        let failures = &node.metrics().network_server_stream_failures_total;
+                        let failures = &node.metrics.network_server_stream_failures_total;
                         failures.with(&["receive", "lease-keepalive"]).inc();
                     }
                     end = Some(Err(status));
@@ -107,20 +107,20 @@ pub(crate) async fn keep_alive(
 }
 
 async fn renew(node: &Node, caller: &Caller, message: Bytes) -> Result<Encoded, Status> {
-    if let Some(tracer) = node.tracer() {
+    if let Some(tracer) = node.tracer.get() {
         tracer.trace_message(caller, Method::LeaseKeepAlive, &message);
     }
     let pb::LeaseKeepAliveRequest { id } = decode(message.clone())?;
-    let auth_info = node.require_user(caller).await;
+    let auth_info = node.callers.require_user(caller).await;
     let permitted =
-        auth_info.and_then(|auth_info| Ok(node.auth().check_lease_write(&auth_info, node.lessor(), LeaseId(id))?));
+        auth_info.and_then(|auth_info| Ok(node.auth.check_lease_write(&auth_info, &node.lessor, LeaseId(id))?));
     if permitted.is_err() {
-        node.audit_stream(Method::LeaseKeepAlive, caller, &message, &permitted);
+        node.auditor.record_stream(Method::LeaseKeepAlive, caller, &message, &permitted);
     }
     permitted?;
     // The header is taken before the renewal, so that the response is true at the header's revision.
     let header = Some(node.header(0));
-    let ttl = node.renew(LeaseId(id)).await?;
+    let ttl = node.leases.renew(LeaseId(id)).await?;
     Ok(Encoded::message(&pb::LeaseKeepAliveResponse { header, id, ttl }))
 }
 
@@ -129,20 +129,20 @@ pub(crate) async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes
     let request: pb::LeaseTimeToLiveRequest = decode(message)?;
     let id = LeaseId(request.id);
     let check = |auth: &Auth, auth_info: &AuthInfo| match request.keys {
-        true => auth.check_lease_read(auth_info, node.lessor(), id),
+        true => auth.check_lease_read(auth_info, &node.lessor, id),
         false => Ok(()),
     };
     let read = || async {
-        let found = node.time_to_live(id, request.keys).await?;
+        let found = node.leases.time_to_live(id, request.keys).await?;
         // The check saw the keys before the read index, and only those that this member had applied.
         if let Some(found) = found.as_ref().filter(|found| !found.keys.is_empty()) {
-            let auth_info = node.identify(&caller).await?;
-            found.keys.iter().try_for_each(|key| node.auth().check_read(&auth_info, key, b""))?;
+            let auth_info = node.callers.identify(&caller).await?;
+            found.keys.iter().try_for_each(|key| node.auth.check_read(&auth_info, key, b""))?;
         }
         Ok(found)
     };
-    node.require_user(&caller).await?;
-    let found = node.read_authorized(&caller, check, read).await?;
+    node.callers.require_user(&caller).await?;
+    let found = node.callers.read_authorized(&caller, check, read).await?;
     let mut response = found.unwrap_or(pb::LeaseTimeToLiveResponse {
         id: request.id,
         ttl: -1,
@@ -155,19 +155,19 @@ pub(crate) async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes
 /// Handles LeaseLeases, as a linearizable read.
 pub(crate) async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let _: pb::LeaseLeasesRequest = decode(message)?;
-    node.read_index().await?;
-    let auth_info = node.require_user(&caller).await?;
-    let pool = node.pools().reads.clone();
+    node.reads.read_index().await?;
+    let auth_info = node.callers.require_user(&caller).await?;
+    let pool = node.pools.reads.clone();
     pool.run(caller.client(), move || list_leases(&node, &auth_info)).await?
 }
 
 /// It sorts all leases and can visit all their keys, which takes too long for a connection's thread.
 fn list_leases(node: &Node, auth_info: &AuthInfo) -> Result<Encoded, Status> {
-    let leases = node.lessor().leases();
-    if node.auth().is_enabled() {
+    let leases = node.lessor.leases();
+    if node.auth.is_enabled() {
         // The call fails unless the caller may read every key of every lease.
         let mut ids = leases.iter();
-        ids.try_for_each(|id| node.auth().check_lease_read(auth_info, node.lessor(), *id))?;
+        ids.try_for_each(|id| node.auth.check_lease_read(auth_info, &node.lessor, *id))?;
     }
     let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(Encoded::message(&pb::LeaseLeasesResponse {

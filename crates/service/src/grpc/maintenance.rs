@@ -20,7 +20,7 @@ use super::decode;
 use super::kv::unexpected_response;
 use super::streams::{Requests, Responses};
 use crate::auth::Caller;
-use crate::node::{DatabaseCopy, Node, storage_version};
+use crate::node::{DatabaseCopy, Node};
 
 fn unknown_error(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unknown, error.to_string())
@@ -28,13 +28,13 @@ fn unknown_error(error: impl std::fmt::Display) -> Status {
 
 /// Handles Status from local state, so it works without a quorum.
 pub(crate) async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
-    let progress = node.progress();
-    let downgrade = node.cluster().downgrade();
+    let progress = &node.progress;
+    let downgrade = node.cluster.downgrade();
     let mut errors = Vec::new();
     if progress.leader() == 0 {
         errors.push(api::Error::NoLeader.message().to_owned());
     }
-    for alarm in node.alarms().list(pb::AlarmType::None) {
+    for alarm in node.alarms.list(pb::AlarmType::None) {
         let kind = pb::AlarmType::try_from(alarm.alarm)
             .map_or_else(|_| alarm.alarm.to_string(), |kind| kind.as_str_name().to_owned());
         errors.push(format!("memberID:{}  alarm:{kind}", alarm.member_id));
@@ -42,16 +42,16 @@ pub(crate) async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
     Ok(Encoded::message(&pb::StatusResponse {
         header: Some(node.header(0)),
         version: api::SERVER_VERSION.to_owned(),
-        db_size: node.backend().size() as i64,
+        db_size: node.backend.size() as i64,
         leader: progress.leader(),
         raft_index: progress.committed().0,
         raft_term: progress.term().0,
         raft_applied_index: progress.applied().0,
         errors,
-        db_size_in_use: node.backend().size_in_use() as i64,
-        is_learner: node.cluster().is_local_learner(),
-        storage_version: storage_version(&node),
-        db_size_quota: node.quota().bytes() as i64,
+        db_size_in_use: node.backend.size_in_use() as i64,
+        is_learner: node.cluster.is_local_learner(),
+        storage_version: node.storage_version(),
+        db_size_quota: node.quota.bytes() as i64,
         downgrade_info: Some(pb::DowngradeInfo {
             enabled: downgrade.enabled,
             target_version: downgrade.target_version,
@@ -63,17 +63,17 @@ pub(crate) async fn status(node: Arc<Node>) -> Result<Encoded, Status> {
 pub(crate) async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::AlarmRequest = decode(message.clone())?;
     match AlarmAction::try_from(request.action) {
-        Ok(AlarmAction::Get) => drop(node.require_user(&caller).await?),
+        Ok(AlarmAction::Get) => drop(node.callers.require_user(&caller).await?),
         Ok(AlarmAction::Activate | AlarmAction::Deactivate) => {
-            node.catch_up_for_jwt(&caller).await?;
-            node.require_root(&caller).await?;
+            node.callers.catch_up_for_jwt(&caller).await?;
+            node.callers.require_root(&caller).await?;
         }
         Err(_) => {
             let text = format!("quorate: no alarm action {}", request.action);
             return Err(Status::new(Code::InvalidArgument, text));
         }
     }
-    match node.propose(Body::Alarm, &message).await? {
+    match node.proposer.propose(Body::Alarm, &message).await? {
         Response::Alarm(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -85,7 +85,7 @@ pub(crate) async fn alarm(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
 /// Handles MoveLeader. It responds once this member knows the new leader.
 pub(crate) async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MoveLeaderRequest = decode(message)?;
-    node.move_leader(MemberId(request.target_id)).await?;
+    node.leadership.move_leader(MemberId(request.target_id)).await?;
     // etcd sends no header here.
     Ok(Encoded::message(&pb::MoveLeaderResponse { header: None }))
 }
@@ -93,25 +93,25 @@ pub(crate) async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encod
 /// Handles Defragment. It responds once the free space is reclaimed. Other requests are served meanwhile.
 pub(crate) async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
     log::info("starting defragment", &[]);
-    node.defragment_after_readers().await?;
+    node.commits.defragment_after_readers().await?;
     log::info("finished defragment", &[]);
     Ok(Encoded::message(&pb::DefragmentResponse { header: None }))
 }
 
 /// Handles Hash: commits, and then hashes the whole database.
 pub(crate) async fn hash(node: Arc<Node>, caller: Caller) -> Result<Encoded, Status> {
-    node.commit().await?;
+    node.commits.commit().await?;
     let task_node = node.clone();
     let scan = move || {
         let (node, started) = (task_node, Instant::now());
-        let hash = node.backend().view().hash().map_err(unknown_error)?;
-        node.metrics().mvcc_hash_duration_seconds.observe_duration(started.elapsed());
+        let hash = node.backend.view().hash().map_err(unknown_error)?;
+        node.metrics.mvcc_hash_duration_seconds.observe_duration(started.elapsed());
         Ok(Encoded::message(&pb::HashResponse {
             header: Some(node.header(0)),
             hash,
         }))
     };
-    node.pools().scans.run(caller.client(), scan).await?
+    node.pools.scans.run(caller.client(), scan).await?
 }
 
 /// Handles HashKV: hashes the key-value history up to a revision.
@@ -120,8 +120,11 @@ pub(crate) async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> 
     let task_node = node.clone();
     let scan = move || {
         let (node, started) = (task_node, Instant::now());
-        let response = node.store().hash_kv(request.revision).map_err(|error| node.read_error(error))?;
-        node.metrics().mvcc_hash_rev_duration_seconds.observe_duration(started.elapsed());
+        let response = node
+            .store
+            .hash_kv(request.revision)
+            .map_err(|error| node.damage.read_error(error))?;
+        node.metrics.mvcc_hash_rev_duration_seconds.observe_duration(started.elapsed());
         Ok(Encoded::message(&pb::HashKvResponse {
             header: Some(node.header(0)),
             hash: response.hash,
@@ -129,7 +132,7 @@ pub(crate) async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> 
             hash_revision: response.revision,
         }))
     };
-    node.pools().scans.run(caller.client(), scan).await?
+    node.pools.scans.run(caller.client(), scan).await?
 }
 
 /// Snapshot messages per task on the read pool. Scheduling a task costs more than reading one message.
@@ -148,15 +151,15 @@ pub(crate) async fn snapshot(
 ) -> Result<(), Status> {
     let _: pb::SnapshotRequest = decode(requests.single().await?)?;
     // With early commits, a follower may have acknowledged writes that even the leader has yet to commit.
-    let may_lack_writes = node.commits_early() && !node.catch_up().await;
+    let may_lack_writes = node.commits_early && !node.leases.catch_up().await;
     if may_lack_writes {
         log::warn(EARLY_COMMIT_WARNING, &[]);
     }
-    node.commit().await?;
+    node.commits.commit().await?;
     let started = Instant::now();
     let mut reader = SnapshotReader::new(&node);
     reader.may_lack_writes = may_lack_writes;
-    let copy = DatabaseCopy::new(&node, &node.backend().view(), Urgency::Hurried);
+    let copy = DatabaseCopy::new(&node.copies, &node.backend.view(), Urgency::Hurried);
     copy.prepare(caller.client()).await?;
     let fields = [
         field("total-bytes", copy.size()),
@@ -178,7 +181,7 @@ pub(crate) async fn snapshot(
         }
     }
     let took = started.elapsed();
-    node.metrics().disk_backend_snapshot_duration_seconds.observe_duration(took);
+    node.metrics.disk_backend_snapshot_duration_seconds.observe_duration(took);
     log::info(
         "successfully sent database snapshot to client",
         &[&fields[..], &[field("took", took)]].concat(),
@@ -198,7 +201,7 @@ struct SnapshotReader {
 impl SnapshotReader {
     fn new(node: &Node) -> SnapshotReader {
         SnapshotReader {
-            version: storage_version(node),
+            version: node.storage_version(),
             offset: 0,
             hash: Context::new(&SHA256),
             is_done: false,

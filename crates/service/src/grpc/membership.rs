@@ -20,11 +20,11 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 pub(crate) async fn list(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberListRequest = decode(message)?;
     if request.linearizable {
-        node.read_index().await?;
+        node.reads.read_index().await?;
     }
     Ok(Encoded::message(&pb::MemberListResponse {
         header: Some(node.header_without_revision()),
-        members: to_pb(node.cluster().members()),
+        members: to_pb(node.cluster.members()),
     }))
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Stat
         is_learner: request.is_learner,
         ..Member::default()
     };
-    let members = node.add_member(member.clone()).await?;
+    let members = node.membership.add(member.clone()).await?;
     Ok(Encoded::message(&pb::MemberAddResponse {
         header: Some(node.header_without_revision()),
         member: Some(member.to_pb()),
@@ -63,7 +63,7 @@ pub(crate) async fn add(node: Arc<Node>, message: Bytes) -> Result<Encoded, Stat
 
 pub(crate) async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberRemoveRequest = decode(message)?;
-    let members = node.remove_member(MemberId(request.id)).await?;
+    let members = node.membership.remove(MemberId(request.id)).await?;
     Ok(Encoded::message(&pb::MemberRemoveResponse {
         header: Some(node.header_without_revision()),
         members: to_pb(members),
@@ -73,7 +73,7 @@ pub(crate) async fn remove(node: Arc<Node>, message: Bytes) -> Result<Encoded, S
 pub(crate) async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberUpdateRequest = decode(message)?;
     // "Member not found" takes precedence over invalid URLs.
-    let peer_urls = match node.cluster().member(MemberId(request.id)) {
+    let peer_urls = match node.cluster.member(MemberId(request.id)) {
         Some(_) => normalize_peer_urls(&request.peer_ur_ls)?,
         None => request.peer_ur_ls,
     };
@@ -82,7 +82,7 @@ pub(crate) async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, S
         peer_urls,
         ..Member::default()
     };
-    let members = node.update_member(member).await?;
+    let members = node.membership.update(member).await?;
     Ok(Encoded::message(&pb::MemberUpdateResponse {
         header: Some(node.header_without_revision()),
         members: to_pb(members),
@@ -92,15 +92,15 @@ pub(crate) async fn update(node: Arc<Node>, message: Bytes) -> Result<Encoded, S
 /// Handles MemberPromote. It waits for a lagging learner until shortly before the caller's deadline.
 pub(crate) async fn promote(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::MemberPromoteRequest = decode(message)?;
-    node.catch_up_for_jwt(&caller).await?;
-    node.require_root(&caller).await?;
+    node.callers.catch_up_for_jwt(&caller).await?;
+    node.callers.require_root(&caller).await?;
     let now = Instant::now();
     // The caller should get the reason for a failure, not its own timeout.
     let remaining = caller.deadline().map(|deadline| deadline.saturating_duration_since(now));
-    let timeout = remaining.map_or(node.limits().request_timeout, |remaining| {
+    let timeout = remaining.map_or(node.limits.request_timeout, |remaining| {
         remaining - (remaining / 10).min(RESPONSE_MARGIN)
     });
-    let members = node.promote_member(MemberId(request.id), &caller, now + timeout).await?;
+    let members = node.membership.promote(MemberId(request.id), &caller, now + timeout).await?;
     Ok(Encoded::message(&pb::MemberPromoteResponse {
         header: Some(node.header_without_revision()),
         members: to_pb(members),

@@ -57,7 +57,7 @@ impl Services {
     fn handle_unary(&self, index: usize, caller: Caller, message: Bytes) -> Reply {
         let entry = &METHODS[index];
         // Only a stall gives the redirector a reason to send a call elsewhere.
-        if !self.node.is_stalled() {
+        if !self.node.redirects.is_stalled() {
             return self.serve_unary(entry, caller, message);
         }
         let services = self.clone();
@@ -74,7 +74,7 @@ impl Services {
 
     fn serve_unary(&self, entry: &'static MethodEntry, caller: Caller, message: Bytes) -> Reply {
         if let Err(status) = self.precheck(entry, &caller, Some(&message)) {
-            self.node.record_call(entry, &caller, &message, Some(&status), None);
+            self.node.auditor.record_call(entry, &caller, &message, Some(&status), None);
             diagnostics::record_refusal(&self.node, entry.method, &message, &caller);
             diagnostics::record_failure(&self.node, entry, &message, caller.address(), &status);
             return Reply::Ready(Err(to_transport(status)));
@@ -97,7 +97,7 @@ impl Services {
         let must_finish = Rules::of(method).recovery == Recovery::MustFinish;
         Box::pin(async move {
             let node = &services.node;
-            if node.is_stalled() && !must_finish {
+            if node.redirects.is_stalled() && !must_finish {
                 redirect::admit_stream(node, &caller, method).await.map_err(to_transport)?;
             }
             let address = caller.address();
@@ -107,9 +107,9 @@ impl Services {
             let running = serve_stream(node.clone(), caller, method, requests, responses);
             let result = tokio::select! {
                 result = running => result,
-                () = node.leadership().wait_lost(), if ends_without_leader => Err(Error::NoLeader.into()),
+                () = node.leadership.wait_lost(), if ends_without_leader => Err(Error::NoLeader.into()),
                 // The client reconnects to another member, and resumes from what it has received.
-                () = node.wait_leaving(), if !must_finish => Err(Status::from(Error::Stopped).unprocessed()),
+                () = node.departure.wait_leaving(), if !must_finish => Err(Status::from(Error::Stopped).unprocessed()),
             };
             traced.end(result.as_ref().err());
             result.inspect_err(record).map_err(to_transport)
@@ -124,15 +124,15 @@ impl Services {
             Some(Ok(version)) => Some(version),
             Some(Err(_)) => return Err(Error::InvalidClientAPIVersion.into()),
         };
-        self.node.metrics().client_request(version, entry.shape.streaming());
-        let (health, is_learner) = (self.node.condition().health, self.node.cluster().is_local_learner());
+        self.node.metrics.client_request(version, entry.shape.streaming());
+        let (health, is_learner) = (self.node.condition.state().health, self.node.cluster.is_local_learner());
         let is_serializable = || message.is_some_and(|message| is_serializable(entry.method, message));
         match lifecycle::refusal(health, is_learner, entry.method, is_serializable) {
             Some(Refusal::Learner) => return Err(Error::NotSupportedForLearner.into()),
-            Some(Refusal::Distrusted) => return Err(self.node.distrust_error()),
+            Some(Refusal::Distrusted) => return Err(self.node.damage.distrust_error()),
             None => {}
         }
-        if caller.needs_leader() && !self.node.progress().expects_leader() {
+        if caller.needs_leader() && !self.node.progress.expects_leader() {
             return Err(Error::NoLeader.into());
         }
         Ok(())
@@ -177,7 +177,10 @@ impl http2::Service for Services {
     }
 
     fn connect(&self, connection: &http2::Connection) -> Option<BoxFuture<BoxFuture<()>>> {
-        self.node.steps_aside().then(|| self.node.hold_connection(connection))
+        self.node
+            .redirects
+            .steps_aside()
+            .then(|| self.node.redirects.hold_connection(connection))
     }
 
     fn refused(&self, connection: &http2::Connection, method: Option<MethodId>, error: &str) {
@@ -188,11 +191,11 @@ impl http2::Service for Services {
             address: connection.downcast_ref::<::gateway::Peer>().and_then(|peer| peer.address),
             request_bytes: 0,
         };
-        self.node.recorder().failures.add(self.node.now(), &failed);
+        self.node.recorder.failures.add(self.node.now(), &failed);
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {
-        count_call(self.node.metrics(), method as usize, event);
+        count_call(&self.node.metrics, method as usize, event);
     }
 }
 
@@ -269,7 +272,7 @@ async fn as_root(
     caller: Caller,
     handler: impl Future<Output = Result<Encoded, Status>>,
 ) -> Result<Encoded, Status> {
-    node.require_root(&caller).await?;
+    node.callers.require_root(&caller).await?;
     handler.await
 }
 
@@ -279,7 +282,7 @@ async fn change_as_root(
     caller: Caller,
     handler: impl Future<Output = Result<Encoded, Status>>,
 ) -> Result<Encoded, Status> {
-    node.catch_up_for_jwt(&caller).await?;
+    node.callers.catch_up_for_jwt(&caller).await?;
     as_root(node, caller, handler).await
 }
 
@@ -289,7 +292,7 @@ async fn maintain_as_root(
     caller: Caller,
     handler: impl Future<Output = Result<Encoded, Status>>,
 ) -> Result<Encoded, Status> {
-    node.try_catch_up_for_jwt(&caller).await;
+    node.callers.try_catch_up_for_jwt(&caller).await;
     as_root(node, caller, handler).await
 }
 
@@ -299,7 +302,7 @@ async fn as_user(
     caller: Caller,
     handler: impl Future<Output = Result<Encoded, Status>>,
 ) -> Result<Encoded, Status> {
-    node.require_user(&caller).await?;
+    node.callers.require_user(&caller).await?;
     handler.await
 }
 
@@ -313,14 +316,14 @@ async fn serve_stream(
     match method {
         Method::Watch => watch::serve(node, caller, requests, responses, true).await,
         Method::LeaseKeepAlive => {
-            node.try_catch_up_for_jwt(&caller).await;
+            node.callers.try_catch_up_for_jwt(&caller).await;
             lease::keep_alive(node, caller, requests, responses).await
         }
         Method::RangeStream => kv::range_stream(node, caller, requests, responses).await,
         Method::Snapshot => {
-            node.try_catch_up_for_jwt(&caller).await;
-            let permitted = node.require_root(&caller).await;
-            node.audit_stream(method, &caller, &Bytes::new(), &permitted);
+            node.callers.try_catch_up_for_jwt(&caller).await;
+            let permitted = node.callers.require_root(&caller).await;
+            node.auditor.record_stream(method, &caller, &Bytes::new(), &permitted);
             permitted?;
             maintenance::snapshot(node, caller, requests, responses).await
         }
@@ -344,7 +347,7 @@ fn reply_later(
         if result.as_ref().is_err_and(|status| status.unprocessed && status.is(Error::Stopped)) {
             // Waits for the drain to begin. Otherwise the client would retry on this member immediately, over another
             // connection.
-            tracker.node().wait_leaving().await;
+            tracker.node().departure.wait_leaving().await;
         }
         tracker.finish(&result);
         result.map_err(to_transport)

@@ -16,20 +16,23 @@ use crate::node::{Node, Redirectable};
 /// # Errors
 /// The client must retry the call on another member.
 pub(super) async fn admit(node: &Node, caller: &Caller, method: Method, message: &Bytes) -> Result<(), Status> {
-    let is_learner = node.cluster().is_local_learner();
-    let treatment = lifecycle::treatment(node.condition(), is_learner, method, || is_serializable(method, message));
+    let is_learner = node.cluster.is_local_learner();
+    let treatment =
+        lifecycle::treatment(node.condition.state(), is_learner, method, || is_serializable(method, message));
     // Another member would also serve the call that this one must refuse.
     if matches!(treatment, Treatment::Redirect | Treatment::Refuse(Refusal::Distrusted)) {
-        return node.admit(Redirectable { caller, method, message }).await;
+        return node.redirects.admit(Redirectable { caller, method, message }).await;
     }
-    node.admit_local(caller);
+    node.redirects.admit_local(caller);
     Ok(())
 }
 
 /// Completes when a read that has `waited` for its read index must be retried on another member.
 pub(super) async fn displaced_read(node: &Node, caller: &Caller, message: &[u8], waited: Duration) -> Status {
     let method = Method::Range;
-    node.displaced_read(Redirectable { caller, method, message }, waited).await
+    node.redirects
+        .displaced_read(Redirectable { caller, method, message }, waited)
+        .await
 }
 
 fn stream(caller: &Caller, method: Method) -> Redirectable<'_> {
@@ -43,9 +46,9 @@ fn stream(caller: &Caller, method: Method) -> Redirectable<'_> {
 /// As [`admit`], for a new stream.
 pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -> Result<(), Status> {
     if Rules::of(method).recovery == Recovery::Resume && caller.reopens_streams() {
-        return node.admit(stream(caller, method)).await;
+        return node.redirects.admit(stream(caller, method)).await;
     }
-    node.admit_local(caller);
+    node.redirects.admit_local(caller);
     Ok(())
 }
 
@@ -65,9 +68,9 @@ pub(super) async fn ended_watch(node: &Node, caller: &Caller, can_resume: impl F
         may_end && can_resume()
     };
     tokio::select! {
-        status = node.displaced_stream(call, is_movable) => status,
-        () = node.leadership().wait_lost(), if caller.needs_leader() => {
-            let moved = if caller.reopens_streams() && can_resume() { node.redirect_leaderless(call) } else { None };
+        status = node.redirects.displaced_stream(call, is_movable) => status,
+        () = node.leadership.wait_lost(), if caller.needs_leader() => {
+            let moved = if caller.reopens_streams() && can_resume() { node.redirects.redirect_leaderless(call) } else { None };
             moved.unwrap_or_else(|| Error::NoLeader.into())
         }
     }
@@ -76,5 +79,7 @@ pub(super) async fn ended_watch(node: &Node, caller: &Caller, can_resume: impl F
 /// Completes when a keep-alive stream must end. Renewals need no disk, so many stalled members still serve them.
 pub(super) async fn displaced_renewals(node: &Node, caller: &Caller, is_overdue: impl Fn() -> bool) -> Status {
     let is_movable = |_| caller.reopens_streams() && is_overdue();
-    node.displaced_stream(stream(caller, Method::LeaseKeepAlive), is_movable).await
+    node.redirects
+        .displaced_stream(stream(caller, Method::LeaseKeepAlive), is_movable)
+        .await
 }

@@ -206,7 +206,7 @@ impl Session {
                 self.confirm(&entry, expired).await
             };
             let stopping = async {
-                self.client.node.wait_leaving().await;
+                self.client.node.departure.wait_leaving().await;
                 tokio::time::sleep(WAIT_WHILE_STOPPING).await;
             };
             let waited = tokio::select! {

@@ -55,12 +55,12 @@ impl Drop for RequestTracker {
 impl RequestTracker {
     pub(super) fn new(node: Arc<Node>, entry: &'static MethodEntry, message: Bytes, caller: &Caller) -> RequestTracker {
         RequestTracker {
-            audited: AuditedCall::begin(&node, entry, caller, &message),
+            audited: AuditedCall::begin(&node.auditor, entry, caller, &message),
             remote: caller.remote(),
             address: caller.address(),
-            client: node.traffic_client(caller),
+            client: node.diagnostics.traffic_client(caller),
             deadline: caller.deadline(),
-            traced: node.tracer().and_then(|tracer| tracer.begin(caller)),
+            traced: node.tracer.get().and_then(|tracer| tracer.begin(caller)),
             node,
             entry,
             started: Instant::now(),
@@ -99,13 +99,13 @@ impl RequestTracker {
     }
 
     fn report(&self, result: &Result<Encoded, Status>) {
-        if let (Some(tracer), Some(traced)) = (self.node.tracer(), &self.traced) {
+        if let (Some(tracer), Some(traced)) = (self.node.tracer.get(), &self.traced) {
             tracer.end(traced, self.entry, Some(&self.message), result.as_ref().err());
         }
         let took = self.started.elapsed();
         if let Some(kind) = self.read_type {
-            self.node.metrics().request_took(kind, result.is_ok(), took);
-            if took > self.node.limits().warning_apply {
+            self.node.metrics.request_took(kind, result.is_ok(), took);
+            if took > self.node.limits.warning_apply {
                 self.log_slow_read(took, result);
             }
         }
@@ -114,7 +114,7 @@ impl RequestTracker {
             super::diagnostics::record_failure(&self.node, self.entry, &self.message, self.address, status);
         }
         // The caller chooses the duration of a traffic sample, so it is never slow.
-        let slow = took > self.node.limits().warning_unary && self.entry.method != Method::Traffic;
+        let slow = took > self.node.limits.warning_unary && self.entry.method != Method::Traffic;
         let debug = log::is_on(Level::Debug);
         if slow || debug {
             self.log_stats(took, result, if debug { Level::Debug } else { Level::Warn });
@@ -124,7 +124,7 @@ impl RequestTracker {
     fn record(&self, took: Duration, response: Option<&Encoded>) {
         let method = self.entry.method;
         if method == Method::LeaseGrant && response.is_some() {
-            self.node.recorder().traffic.count_lease_grant(&self.client);
+            self.node.recorder.traffic.count_lease_grant(&self.client);
         }
         if !super::diagnostics::is_recorded(method) {
             return;
@@ -165,10 +165,10 @@ impl RequestTracker {
             ),
         };
         applied::report_slow_request(
-            self.node.metrics(),
+            &self.node.metrics,
             &SlowRequest {
                 took,
-                expected: self.node.limits().warning_apply,
+                expected: self.node.limits.warning_apply,
                 prefix,
                 request,
                 response: response.unwrap_or_default(),
@@ -210,7 +210,7 @@ pub(super) struct TracedStream {
 impl TracedStream {
     pub(super) fn begin(node: &Arc<Node>, entry: &'static MethodEntry, caller: &Caller) -> TracedStream {
         TracedStream {
-            traced: node.tracer().and_then(|tracer| tracer.begin(caller)),
+            traced: node.tracer.get().and_then(|tracer| tracer.begin(caller)),
             node: node.clone(),
             entry,
             deadline: caller.deadline(),
@@ -218,7 +218,7 @@ impl TracedStream {
     }
 
     pub(super) fn end(&mut self, error: Option<&Status>) {
-        if let (Some(tracer), Some(traced)) = (self.node.tracer(), self.traced.take()) {
+        if let (Some(tracer), Some(traced)) = (self.node.tracer.get(), self.traced.take()) {
             tracer.end(&traced, self.entry, None, error);
         }
     }

@@ -43,15 +43,15 @@ pub(crate) async fn serve(
     is_direct: bool,
 ) -> Result<(), Status> {
     let resume_points = Mutex::new(ResumePoints::default());
-    let can_resume = || resume_points.lock().survive(node.store().compact_revision());
+    let can_resume = || resume_points.lock().survive(node.store.compact_revision());
     let mut ended = std::pin::pin!(redirect::ended_watch(&node, &caller, can_resume));
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
-    let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
-    let interval = progress_interval(node.limits().watch_progress_interval, world::SplitMix::from_os().next_u64());
+    let stream = Arc::new(node.store.watch_hub().open_stream(Arc::new(move || waker.notify_one())));
+    let interval = progress_interval(node.limits.watch_progress_interval, world::SplitMix::from_os().next_u64());
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let _listed = node.list_watch_stream(&stream, &caller);
+    let _listed = node.diagnostics.list_watch_stream(&stream, &caller);
     let mut sender = ResponseSender::new(&node, &caller, &stream, &responses, &resume_points);
     let (mut half_closed, mut got_request, mut lagging) = (false, false, None);
     loop {
@@ -61,21 +61,21 @@ pub(crate) async fn serve(
             sender.send().await?;
         }
         let blocked = sender.has_more() && !responses.is_ready();
-        lagging =
-            (blocked || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
+        lagging = (blocked || stream.is_behind())
+            .then(|| lagging.unwrap_or_else(|| node.diagnostics.mark_lagging(&stream, &caller)));
         tokio::select! {
             biased;
             status = &mut ended, if is_direct => return Err(status),
             request = requests.next(), if !half_closed && stream.backlog() < MAX_BACKLOG => match request {
                 Ok(Some(message)) => {
-                    if let Some(tracer) = node.tracer() {
+                    if let Some(tracer) = node.tracer.get() {
                         tracer.trace_message(&caller, Method::Watch, &message);
                     }
                     let request = decode::<WatchRequest>(message.clone())?;
                     let permitted = sender.permissions.check(&node, &request).await;
                     if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
                         resume_points.lock().requested(create.start_revision);
-                        node.audit_stream(Method::Watch, &caller, &message, &permitted);
+                        node.auditor.record_stream(Method::Watch, &caller, &message, &permitted);
                     }
                     match permitted {
                         Ok(()) => stream.handle(request),
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
                 Ok(None) => half_closed = true,
                 Err(status) if status.code == Code::Canceled => return Err(Error::WatchCanceled.into()),
                 Err(status) => {
-                    node.metrics().network_server_stream_failures_total.with(&["receive", "watch"]).inc();
+                    node.metrics.network_server_stream_failures_total.with(&["receive", "watch"]).inc();
                     return Err(status);
                 }
             },
@@ -161,7 +161,7 @@ impl<'s> ResponseSender<'s> {
             failpoint("beforeSendWatchResponse").await;
             self.responses.send(encode(&response, &self.header)).await?;
             self.resume_points.lock().sent(&response);
-            observe_send(self.node.metrics(), &response, started);
+            observe_send(&self.node.metrics, &response, started);
             self.record_traffic(&response);
             if response.canceled {
                 self.record_cancellation(&response);
@@ -184,17 +184,17 @@ impl<'s> ResponseSender<'s> {
             address: self.caller.address(),
             request_bytes: 0,
         };
-        self.node.recorder().failures.add(self.node.now(), &failed);
+        self.node.recorder.failures.add(self.node.now(), &failed);
     }
 
     fn record_traffic(&mut self, response: &RawWatchResponse) {
-        let traffic = &self.node.recorder().traffic;
+        let traffic = &self.node.recorder.traffic;
         if !traffic.is_sampling() {
             return;
         }
         // A JWT is too expensive to verify for every response.
         if self.client.user.is_none() {
-            self.client = self.node.traffic_client(self.caller);
+            self.client = self.node.diagnostics.traffic_client(self.caller);
         }
         for event in response.events.iter() {
             let counts = Counts {
@@ -225,7 +225,7 @@ async fn poll(
     let inline = if is_behind {
         None
     } else {
-        if_cached(|| stream.poll(node.store(), header, ready))
+        if_cached(|| stream.poll(&node.store, header, ready))
     };
     let polled = match inline {
         Some(polled) => polled,
@@ -233,22 +233,22 @@ async fn poll(
             // An attempt that meets a cold page keeps the responses before it.
             let polled_so_far = Arc::new(Mutex::new(Vec::new()));
             let has_long_lookup = stream.has_long_lookup();
-            let (store, stream, header, out) = (node.store().clone(), stream.clone(), *header, polled_so_far.clone());
+            let (store, stream, header, out) = (node.store.clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
             let polled = if is_behind {
-                node.read_history(caller.client(), has_long_lookup, poll).await?
+                node.pools.read_history(caller.client(), has_long_lookup, poll).await?
             } else if has_long_lookup {
-                node.read_previous_values(caller.client(), poll).await?
+                node.pools.read_previous_values(caller.client(), poll).await?
             } else {
-                node.read_cold(caller.client(), poll).await?
+                node.pools.read_cold(caller.client(), poll).await?
             };
             ready.append(&mut polled_so_far.lock());
             polled
         }
     };
-    node.check_trusted()?;
-    polled.map_err(|error| match node.notice_damage() {
-        true => node.damage_error(error),
+    node.damage.check_trusted()?;
+    polled.map_err(|error| match node.damage.notice() {
+        true => node.damage.error(error),
         false => Status::new(Code::Unknown, error.to_string()),
     })
 }

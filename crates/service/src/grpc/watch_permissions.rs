@@ -38,7 +38,7 @@ impl<'c> WatchPermissions<'c> {
         WatchPermissions {
             caller,
             user: None,
-            checked_changes: node.auth().changes(),
+            checked_changes: node.auth.changes(),
             revoked: HashMap::new(),
         }
     }
@@ -49,25 +49,25 @@ impl<'c> WatchPermissions<'c> {
             return Ok(());
         };
         // An invalid start revision takes precedence over a permission error.
-        if create.start_revision < 0 || !node.auth().is_enabled() {
+        if create.start_revision < 0 || !node.auth.is_enabled() {
             return Ok(());
         }
         let (key, range_end) = WatchStream::permission_range(create);
         let caller = self.caller;
         let authorize = || authorize_watch(node, caller, &key, &range_end);
-        self.user = Some(retry_on_change(|| node.auth().changes(), authorize).await?);
+        self.user = Some(retry_on_change(|| node.auth.changes(), authorize).await?);
         Ok(())
     }
 
     /// Cancels the watches that have lost their permission, and removes their events from `ready`. It costs one atomic
     /// load if the auth state is unchanged.
     pub(crate) async fn recheck(&mut self, node: &Node, stream: &WatchStream, ready: &mut Vec<RawWatchResponse>) {
-        let changes = node.auth().changes();
+        let changes = node.auth.changes();
         if changes != self.checked_changes {
             self.checked_changes = changes;
             let name = self.authenticated_name(node).await;
             for (id, key, range_end) in stream.watched() {
-                let permitted = name.clone().and_then(|name| Ok(node.auth().check_watch(&name, &key, &range_end)?));
+                let permitted = name.clone().and_then(|name| Ok(node.auth.check_watch(&name, &key, &range_end)?));
                 if let Err(status) = permitted {
                     stream.revoke(id, &status.message);
                     *self.revoked.entry(id).or_default() += 1;
@@ -82,9 +82,9 @@ impl<'c> WatchPermissions<'c> {
     /// The user's name, unless the password that authenticated the user has changed.
     async fn authenticated_name(&self, node: &Node) -> Result<String, Status> {
         match &self.user {
-            None => Ok(node.identify(self.caller).await?.username),
+            None => Ok(node.callers.identify(self.caller).await?.username),
             Some(user) => match &user.password_hash {
-                Some(before) if node.auth().is_enabled() && *before != password_hash_of(node, &user.name) => {
+                Some(before) if node.auth.is_enabled() && *before != password_hash_of(node, &user.name) => {
                     Err(Error::InvalidAuthToken.into())
                 }
                 _ => Ok(user.name.clone()),
@@ -108,8 +108,8 @@ impl<'c> WatchPermissions<'c> {
 }
 
 async fn authorize_watch(node: &Node, caller: &Caller, key: &[u8], range_end: &[u8]) -> Result<WatchUser, Status> {
-    let auth_info = node.identify(caller).await?;
-    node.auth().check_read(&auth_info, key, range_end)?;
+    let auth_info = node.callers.identify(caller).await?;
+    node.auth.check_read(&auth_info, key, range_end)?;
     Ok(WatchUser {
         password_hash: caller.token().map(|_| password_hash_of(node, &auth_info.username)),
         name: auth_info.username,
@@ -133,9 +133,7 @@ async fn retry_on_change<T, F: Future<Output = Result<T, Status>>>(
 
 /// Empty for a user that has no password or does not exist.
 fn password_hash_of(node: &Node, name: &str) -> Bytes {
-    node.auth()
-        .password_of(name)
-        .map_or_else(|_| Bytes::new(), |(password, _)| password)
+    node.auth.password_of(name).map_or_else(|_| Bytes::new(), |(password, _)| password)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use audit::{Audit, Call, Identity, Level, is_denial};
 use bytes::Bytes;
 use member::{Body, Request};
 
-use super::Node;
+use super::{Callers, Local};
 use crate::auth::Caller;
 
 tokio::task_local! {
@@ -32,7 +32,7 @@ enum Stage {
 
 /// A unary call in flight. Dropping it records a cancellation.
 pub(crate) struct AuditedCall {
-    node: Arc<Node>,
+    auditor: Arc<Auditor>,
     entry: &'static MethodEntry,
     caller: Caller,
     message: Bytes,
@@ -50,13 +50,13 @@ impl Drop for AuditedCall {
 impl AuditedCall {
     /// `None` without an audit log.
     pub(crate) fn begin(
-        node: &Arc<Node>,
+        auditor: &Arc<Auditor>,
         entry: &'static MethodEntry,
         caller: &Caller,
         message: &Bytes,
     ) -> Option<AuditedCall> {
-        node.audit().map(|_| AuditedCall {
-            node: node.clone(),
+        auditor.audit.as_ref().map(|_| AuditedCall {
+            auditor: auditor.clone(),
             entry,
             caller: caller.credentials(),
             message: message.clone(),
@@ -76,27 +76,37 @@ impl AuditedCall {
 
     /// `succeeded` is the branch that a read-only transaction took.
     pub(crate) fn end(&self, error: Option<&Status>, succeeded: Option<bool>) {
-        let (node, method) = (&self.node, self.entry.method);
-        match (self.stage.replace(Stage::Ended), error, node.audit()) {
+        let (auditor, method) = (&self.auditor, self.entry.method);
+        match (self.stage.replace(Stage::Ended), error, auditor.audit.as_ref()) {
             (Stage::Submitted(id), Some(error), Some(audit)) => {
-                audit.abandon(id, method, &self.message, error, node.now() + node.limits.request_timeout);
+                audit.abandon(
+                    id,
+                    method,
+                    &self.message,
+                    error,
+                    auditor.local.now() + auditor.local.limits.request_timeout,
+                );
             }
             (Stage::Submitted(_) | Stage::Ended, ..) => {}
-            (Stage::Skipped, ..) if !error.is_some_and(|error| node.is_denied(&self.caller, error)) => {}
-            _ => node.record_call(self.entry, &self.caller, &self.message, error, succeeded),
+            (Stage::Skipped, ..) if !error.is_some_and(|error| auditor.is_denied(&self.caller, error)) => {}
+            _ => auditor.record_call(self.entry, &self.caller, &self.message, error, succeeded),
         }
     }
 
     /// Applies the filters on keys to the call's decoded write.
     pub(super) fn select(&self, request: &Request) {
-        let level = self.node.audit().and_then(|audit| self.node.level_of_keys(audit, request));
+        let level = self
+            .auditor
+            .audit
+            .as_ref()
+            .and_then(|audit| self.auditor.level_of_keys(audit, request));
         self.stage.set(level.map_or(Stage::Skipped, Stage::Selected));
     }
 
     /// The handler is about to propose an entry: a membership change if `body` is `None`. `user` is the one in the entry.
     pub(super) fn submit(&self, id: u64, body: Option<Body>, user: &str) {
-        let (node, method) = (&self.node, self.entry.method);
-        let Some(audit) = node.audit().filter(|_| is_own_entry(method, body)) else {
+        let (auditor, method) = (&self.auditor, self.entry.method);
+        let Some(audit) = auditor.audit.as_ref().filter(|_| is_own_entry(method, body)) else {
             return;
         };
         let level = match self.stage.get() {
@@ -105,7 +115,7 @@ impl AuditedCall {
             Stage::Skipped | Stage::Submitted(_) | Stage::Ended => return,
         };
         let user = Some(user).filter(|user| !user.is_empty());
-        let Some(identity) = level.and_then(|level| node.selected_identity(audit, level, &self.caller, user)) else {
+        let Some(identity) = level.and_then(|level| auditor.selected_identity(audit, level, &self.caller, user)) else {
             return self.stage.set(Stage::Skipped);
         };
         let call = Call {
@@ -138,10 +148,23 @@ fn is_own_entry(method: Method, body: Option<Body>) -> bool {
     })
 }
 
-impl Node {
+pub(crate) struct Auditor {
+    /// Only with `--audit-log`.
+    pub(super) audit: Option<Arc<Audit>>,
+    pub(super) local: Arc<Local>,
+    pub(super) callers: Arc<Callers>,
+}
+
+impl Auditor {
     /// Records one request of a stream, once it is permitted or has failed.
-    pub(crate) fn audit_stream<T>(&self, method: Method, caller: &Caller, message: &Bytes, result: &Result<T, Status>) {
-        if self.audit().is_some()
+    pub(crate) fn record_stream<T>(
+        &self,
+        method: Method,
+        caller: &Caller,
+        message: &Bytes,
+        result: &Result<T, Status>,
+    ) {
+        if self.audit.as_ref().is_some()
             && let Some(entry) = METHODS.iter().find(|entry| entry.method == method)
         {
             self.record_call(entry, caller, message, result.as_ref().err(), None);
@@ -157,7 +180,7 @@ impl Node {
         error: Option<&Status>,
         succeeded: Option<bool>,
     ) {
-        let Some(audit) = self.audit() else { return };
+        let Some(audit) = self.audit.as_ref() else { return };
         let level = match Level::of(entry.method, message) {
             _ if error.is_some_and(|error| self.is_denied(caller, error)) => Some(Level::Admin),
             Some(Level::All) if audit.policy().level < Level::All => None,
@@ -172,16 +195,17 @@ impl Node {
     }
 
     fn is_denied(&self, caller: &Caller, error: &Status) -> bool {
-        is_denial(error) || error.is(Error::UserNotFound) && self.is_unknown_user(&self.current_user(caller))
+        is_denial(error) || error.is(Error::UserNotFound) && self.is_unknown_user(&self.callers.current_user(caller))
     }
 
     fn is_unknown_user(&self, user: &str) -> bool {
-        !user.is_empty() && self.auth().check_root(&self.auth().auth_info(user.to_owned())) == Err(Error::UserNotFound)
+        !user.is_empty()
+            && self.local.auth.check_root(&self.local.auth.auth_info(user.to_owned())) == Err(Error::UserNotFound)
     }
 
     /// `None` if the filters exclude the request's keys.
     fn level_of_keys(&self, audit: &Audit, request: &Request) -> Option<Level> {
-        if self.prefix_quotas().changes_settings(request) {
+        if self.local.prefix_quotas.changes_settings(request) {
             return Some(Level::Admin);
         }
         audit.policy().selects_keys(request).then(|| match request {
@@ -196,7 +220,10 @@ impl Node {
         if level > audit.policy().level {
             return None;
         }
-        let (user, certificate) = (user.map_or_else(|| self.current_user(caller), str::to_owned), caller.certificate());
+        let (user, certificate) = (
+            user.map_or_else(|| self.callers.current_user(caller), str::to_owned),
+            caller.certificate(),
+        );
         (level == Level::Admin || audit.policy().selects_identity(&user, certificate)).then(|| Identity {
             is_unknown: self.is_unknown_user(&user),
             user,

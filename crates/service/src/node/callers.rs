@@ -1,14 +1,14 @@
 //! Authenticates callers, and issues their tokens.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::pb::etcdserverpb::InternalAuthenticateRequest;
 use api::{Error, Status};
-use member::{Auth, AuthInfo, AuthResponse, Body, ROOT, Response};
+use member::{Auth, AuthInfo};
 use telemetry::log;
 
-use super::{Node, encode};
-use crate::auth::{Caller, TokenProvider, fill_random, random_token_prefix, unix_seconds};
+use super::{Local, Reads};
+use crate::auth::{AuthConfig, Caller, TokenProvider, fill_random, random_token_prefix, unix_seconds};
 
 /// The interval at which a caller checks whether this member has applied the entry that issued its simple token.
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -16,19 +16,25 @@ const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum number of attempts of a read while users or permissions change concurrently.
 const MAX_READ_ATTEMPTS: usize = 3;
 
-impl Node {
+pub(crate) struct Callers {
+    pub(super) local: Arc<Local>,
+    pub(super) reads: Arc<Reads>,
+    pub(super) auth_config: AuthConfig,
+}
+
+impl Callers {
     /// Authenticates the caller by its token, or else by its client certificate. Returns the default, anonymous
     /// identity if the caller has neither, or if authentication is disabled, which costs one atomic load.
     ///
     /// # Errors
     /// `InvalidAuthToken`; `AuthOldRevision` for a JWT from before its user's password change or deletion.
     pub(crate) async fn identify(&self, caller: &Caller) -> Result<AuthInfo, Status> {
-        if !self.auth().is_enabled() {
+        if !self.local.auth.is_enabled() {
             return Ok(AuthInfo::default());
         }
         let Some(token) = caller.token() else {
             let name = caller.common_name().filter(|_| self.auth_config.client_cert_auth);
-            return Ok(name.map_or_else(AuthInfo::default, |name| self.auth().auth_info(name.to_owned())));
+            return Ok(name.map_or_else(AuthInfo::default, |name| self.local.auth.auth_info(name.to_owned())));
         };
         let auth_info = match (&*self.auth_config.tokens, std::str::from_utf8(token)) {
             (TokenProvider::Simple, Ok(token)) => self.verify_simple_token(token).await,
@@ -41,14 +47,14 @@ impl Node {
             return Err(Error::InvalidAuthToken.into());
         };
         if self.has_jwt(caller) {
-            self.auth().check_token(&auth_info)?;
+            self.local.auth.check_token(&auth_info)?;
         }
         Ok(auth_info)
     }
 
     fn has_jwt(&self, caller: &Caller) -> bool {
         matches!(*self.auth_config.tokens, TokenProvider::Jwt(_))
-            && self.auth().is_enabled()
+            && self.local.auth.is_enabled()
             && caller.token().is_some()
     }
 
@@ -57,15 +63,15 @@ impl Node {
     /// checks the token's auth revision.
     pub(crate) async fn catch_up_for_jwt(&self, caller: &Caller) -> Result<(), Status> {
         if self.has_jwt(caller) {
-            Box::pin(self.read_index()).await?;
+            Box::pin(self.reads.read_index()).await?;
         }
         Ok(())
     }
 
-    /// As [`Node::catch_up_for_jwt`], for a call that must also work without a quorum.
+    /// As [`Callers::catch_up_for_jwt`], for a call that must also work without a quorum.
     pub(crate) async fn try_catch_up_for_jwt(&self, caller: &Caller) {
-        if self.progress().leader() != 0 {
-            let _ = tokio::time::timeout(self.limits.election, self.catch_up_for_jwt(caller)).await;
+        if self.local.progress.leader() != 0 {
+            let _ = tokio::time::timeout(self.local.limits.election, self.catch_up_for_jwt(caller)).await;
         }
     }
 
@@ -75,10 +81,10 @@ impl Node {
             .unwrap_or_else(|| caller.common_name().unwrap_or_default().to_owned())
     }
 
-    /// The user that [`Node::identify`] would find without waiting; empty if there is none.
+    /// The user that [`Callers::identify`] would find without waiting; empty if there is none.
     pub(super) fn current_user(&self, caller: &Caller) -> String {
         match caller.token() {
-            _ if !self.auth().is_enabled() => None,
+            _ if !self.local.auth.is_enabled() => None,
             Some(_) => self.user_of_token(caller),
             None => caller
                 .common_name()
@@ -91,7 +97,7 @@ impl Node {
     fn user_of_token(&self, caller: &Caller) -> Option<String> {
         let token = std::str::from_utf8(caller.token()?).ok()?;
         match &*self.auth_config.tokens {
-            TokenProvider::Simple => self.auth().user_of_token(token, self.now()),
+            TokenProvider::Simple => self.local.auth.user_of_token(token, self.local.now()),
             TokenProvider::Jwt(jwt) => jwt.verify(token, unix_seconds()).map(|auth_info| auth_info.username),
             TokenProvider::None => None,
         }
@@ -102,14 +108,17 @@ impl Node {
     async fn verify_simple_token(&self, token: &str) -> Option<AuthInfo> {
         let (prefix, index) = token.split_once('.')?;
         let index: u64 = index.parse().ok().filter(|_| !prefix.is_empty())?;
-        let deadline = Instant::now() + self.limits.request_timeout;
-        while self.progress().applied().0 <= index {
+        let deadline = Instant::now() + self.local.limits.request_timeout;
+        while self.local.progress.applied().0 <= index {
             if Instant::now() >= deadline {
                 return None;
             }
             tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
         }
-        self.auth().user_of_token(token, self.now()).map(|user| self.auth().auth_info(user))
+        self.local
+            .auth
+            .user_of_token(token, self.local.now())
+            .map(|user| self.local.auth.auth_info(user))
     }
 
     /// Requires any authenticated user, if authentication is enabled.
@@ -118,7 +127,7 @@ impl Node {
     /// `UserEmpty`, `InvalidAuthToken`.
     pub(crate) async fn require_user(&self, caller: &Caller) -> Result<AuthInfo, Status> {
         let auth_info = self.identify(caller).await?;
-        if auth_info.revision == 0 && self.auth().is_enabled() {
+        if auth_info.revision == 0 && self.local.auth.is_enabled() {
             return Err(Error::UserEmpty.into());
         }
         Ok(auth_info)
@@ -130,34 +139,7 @@ impl Node {
     /// As `require_user`, `PermissionDenied`, `UserNotFound`.
     pub(crate) async fn require_root(&self, caller: &Caller) -> Result<(), Status> {
         let auth_info = self.identify(caller).await?;
-        Ok(self.auth().check_root(&auth_info)?)
-    }
-
-    /// A token with which to forward a request to another member. The caller must already have passed
-    /// [`Node::require_root`].
-    ///
-    /// It is the caller's own token if it has one. A certificate cannot be forwarded, so this member then issues a
-    /// token for the user `root`. That yields `None` if `root` has no password.
-    pub(crate) async fn token_to_forward(&self, caller: &Caller) -> Option<Vec<u8>> {
-        if let Some(token) = caller.token() {
-            return Some(token.to_vec());
-        }
-        caller.common_name().filter(|_| self.auth().is_enabled())?;
-        let entry = InternalAuthenticateRequest {
-            name: ROOT.to_owned(),
-            password: String::new(),
-            simple_token: self.simple_token_prefix(),
-        };
-        match self.propose(Body::Authenticate, &encode(&entry)).await {
-            Ok(Response::Auth(
-                _,
-                AuthResponse::Authenticated {
-                    asker: auth_info,
-                    simple_token,
-                },
-            )) => self.token_for(&auth_info, simple_token).ok().map(String::into_bytes),
-            _ => None,
-        }
+        Ok(self.local.auth.check_root(&auth_info)?)
     }
 
     /// Runs `check` and then `read`, and retries both if the auth revision changed meanwhile. Otherwise a caller could
@@ -175,11 +157,11 @@ impl Node {
         for _ in 0..MAX_READ_ATTEMPTS {
             // Compares with the store's revision, not the token's: an older JWT would never match, however often it is
             // retried.
-            let before = self.auth().revision();
+            let before = self.local.auth.revision();
             let auth_info = self.identify(caller).await?;
-            check(self.auth(), &auth_info)?;
+            check(&self.local.auth, &auth_info)?;
             let response = read().await?;
-            if auth_info.revision == 0 || (auth_info.revision <= before && self.auth().revision() == before) {
+            if auth_info.revision == 0 || (auth_info.revision <= before && self.local.auth.revision() == before) {
                 return Ok(response);
             }
         }
@@ -195,7 +177,7 @@ impl Node {
         let mut salt = [0; 16];
         fill_random(&mut salt);
         let hash = move || member::hash_password(&plaintext, cost, salt);
-        let hashed = self.pools.passwords.run(caller.client(), hash).await??;
+        let hashed = self.local.pools.passwords.run(caller.client(), hash).await??;
         Ok(member::encode_password_hash(&hashed))
     }
 

@@ -8,7 +8,7 @@ use backend::{BackendError, Digest, ReadView, VerifiedImage};
 use member::{MIN_CHARGE, Urgency};
 use parking_lot::Mutex;
 
-use super::Node;
+use super::{Damage, Local, WorkBudget};
 use crate::queues::Client;
 
 struct Pace {
@@ -18,8 +18,15 @@ struct Pace {
     resume_at: Instant,
 }
 
+/// Makes copies.
+pub(crate) struct Copies {
+    pub(super) local: Arc<Local>,
+    pub(super) damage: Arc<Damage>,
+    pub(super) budget: Arc<WorkBudget>,
+}
+
 pub(crate) struct DatabaseCopy {
-    node: Arc<Node>,
+    source: Arc<Copies>,
     view: ReadView,
     /// Created by the first slice of work, because that reads the file.
     image: Mutex<Option<VerifiedImage>>,
@@ -28,9 +35,9 @@ pub(crate) struct DatabaseCopy {
 
 impl DatabaseCopy {
     /// A copy of the view's base commit. Prepare it before the first read.
-    pub(crate) fn new(node: &Arc<Node>, view: &ReadView, urgency: Urgency) -> Arc<DatabaseCopy> {
+    pub(crate) fn new(source: &Arc<Copies>, view: &ReadView, urgency: Urgency) -> Arc<DatabaseCopy> {
         Arc::new(DatabaseCopy {
-            node: node.clone(),
+            source: source.clone(),
             view: view.committed(),
             image: Mutex::default(),
             pace: Mutex::new(Pace {
@@ -57,7 +64,9 @@ impl DatabaseCopy {
         pace.uncharged += started.elapsed();
         if pace.uncharged >= MIN_CHARGE {
             let took = std::mem::take(&mut pace.uncharged);
-            pace.resume_at = pace.resume_at.max(Instant::now() + self.node.pause_after(took, pace.urgency));
+            pace.resume_at = pace
+                .resume_at
+                .max(Instant::now() + self.source.budget.pause_after(took, pace.urgency));
         }
         result
     }
@@ -73,14 +82,14 @@ impl DatabaseCopy {
     ) -> Result<T, Status> {
         let mut image = self.image.lock();
         std::thread::sleep(self.pause());
-        self.node.check_trusted()?;
+        self.source.damage.check_trusted()?;
         let result = self.charge(|| match &mut *image {
             Some(image) => work(image),
             none => work(none.insert(VerifiedImage::new(&self.view)?)),
         });
         result.map_err(|error| match error {
             BackendError::Image(_) => Status::new(api::Code::Unknown, error.to_string()),
-            _ => self.node.read_error(error.into()),
+            _ => self.source.damage.read_error(error.into()),
         })
     }
 
@@ -94,13 +103,23 @@ impl DatabaseCopy {
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-        self.node.cold_pools.long.run(client, move || copy.run_blocking(work)).await?
+        self.source
+            .local
+            .pools
+            .cold
+            .long
+            .run(client, move || copy.run_blocking(work))
+            .await?
     }
 
     /// How much to verify before the transfer begins. With known damage that is everything, because the receiver would
     /// otherwise get most of the database with each of its attempts.
     fn bytes_in_advance(&self) -> u64 {
-        if self.node.backend().damage().is_some() { self.size() } else { 1 }
+        if self.source.local.backend.damage().is_some() {
+            self.size()
+        } else {
+            1
+        }
     }
 
     pub(crate) fn prepare_blocking(&self) -> Result<Digest, Status> {

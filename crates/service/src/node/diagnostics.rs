@@ -1,18 +1,18 @@
 //! The parts of a diagnostics report that are not in the recorder: settings, certificates and watch streams.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api::pb::quorate::{Certificate, Flag, MemberInfo, ReportResponse, SlowWatch};
+use api::pb::quorate::{BackupStatusResponse, Certificate, Flag, MemberInfo, ReportResponse, SlowWatch};
 use compat::url::Url;
 use config::Config;
 use mvcc::WatchStream;
 use parking_lot::Mutex;
-use recorder::{Client, Counts, EventKind, Failed, Gauges, SampleCounter, Stage, key_name};
+use recorder::{Client, Counts, Failed, Gauges, SampleCounter, key_name};
 use tokio::sync::watch;
 
-use super::Node;
+use super::{Callers, Condition, Local};
 use crate::auth::Caller;
 
 /// Only this many streams are examined, those that have lagged longest, because each takes the watch hub's lock.
@@ -28,7 +28,19 @@ struct ListedStream {
 /// Keyed by the stream's address in memory.
 type StreamList = Mutex<HashMap<usize, ListedStream>>;
 
+/// The handlers' interface to the continuous backup.
+pub(crate) trait BackupControl: Send + Sync {
+    fn report(&self) -> BackupStatusResponse;
+
+    /// Completes when the target has a snapshot taken after this call.
+    fn snapshot(&self) -> http2::BoxFuture<Result<(), String>>;
+}
+
 pub(crate) struct Diagnostics {
+    local: Arc<Local>,
+    callers: Arc<Callers>,
+    condition: Arc<Condition>,
+    backup: OnceLock<Box<dyn BackupControl>>,
     flags: Vec<Flag>,
     throttled_at_start: Duration,
     pub certificates: Mutex<Vec<Certificate>>,
@@ -38,7 +50,12 @@ pub(crate) struct Diagnostics {
 }
 
 impl Diagnostics {
-    pub(crate) fn new(config: &Config) -> Diagnostics {
+    pub(super) fn new(
+        local: &Arc<Local>,
+        callers: &Arc<Callers>,
+        condition: &Arc<Condition>,
+        config: &Config,
+    ) -> Diagnostics {
         let urls = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
         let flags = [
             ("heartbeat-interval", config.heartbeat().as_millis().to_string()),
@@ -55,6 +72,10 @@ impl Diagnostics {
             ("listen-peer-urls", urls(&config.listen_peer_urls)),
         ];
         Diagnostics {
+            local: local.clone(),
+            callers: callers.clone(),
+            condition: condition.clone(),
+            backup: OnceLock::new(),
             flags: flags
                 .map(|(name, value)| Flag {
                     name: name.to_owned(),
@@ -68,25 +89,20 @@ impl Diagnostics {
             is_serving: watch::Sender::new(false),
         }
     }
-}
 
-/// Keeps a watch stream in a list until it is dropped.
-pub(crate) struct Listing<'n> {
-    list: &'n StreamList,
-    key: usize,
-}
-
-impl Drop for Listing<'_> {
-    fn drop(&mut self) {
-        self.list.lock().remove(&self.key);
+    /// Only with `--backup-to`.
+    pub(crate) fn backup(&self) -> Option<&dyn BackupControl> {
+        self.backup.get().map(Box::as_ref)
     }
-}
 
-impl Node {
+    pub(crate) fn set_backup(&self, backup: impl BackupControl + 'static) {
+        self.backup.get_or_init(|| Box::new(backup));
+    }
+
     fn list_in<'n>(&self, list: &'n StreamList, stream: &Arc<WatchStream>, caller: &Caller) -> Listing<'n> {
         let key = Arc::as_ptr(stream) as usize;
         let entry = ListedStream {
-            since: self.now(),
+            since: self.local.now(),
             stream: stream.clone(),
             caller: caller.clone(),
         };
@@ -95,44 +111,20 @@ impl Node {
     }
 
     pub(crate) fn list_watch_stream(&self, stream: &Arc<WatchStream>, caller: &Caller) -> Listing<'_> {
-        self.list_in(&self.diagnostics.streams, stream, caller)
+        self.list_in(&self.streams, stream, caller)
     }
 
     pub(crate) fn mark_lagging(&self, stream: &Arc<WatchStream>, caller: &Caller) -> Listing<'_> {
-        self.list_in(&self.diagnostics.lagging, stream, caller)
-    }
-
-    /// Members that share a process share their rejections, and the last one to start records them.
-    pub(crate) fn record_rejected_handshakes(self: &Arc<Node>) {
-        let node = Arc::downgrade(self);
-        net::observe_rejections(move |listener, error, address| {
-            let Some(node) = node.upgrade() else { return };
-            let failed = Failed {
-                method: if listener == "peer" {
-                    "peer-connection"
-                } else {
-                    "client-connection"
-                },
-                error,
-                key: &[],
-                address,
-                request_bytes: 0,
-            };
-            node.recorder().failures.add(node.now(), &failed);
-        });
+        self.list_in(&self.lagging, stream, caller)
     }
 
     /// True once clients are served.
     pub(crate) fn is_serving(&self) -> &watch::Sender<bool> {
-        &self.diagnostics.is_serving
-    }
-
-    pub(crate) fn record_event(&self, kind: EventKind, detail: &str) {
-        self.recorder().events.add(self.now(), kind, detail);
+        &self.is_serving
     }
 
     fn lagging_streams(&self) -> Vec<ListedStream> {
-        let lagging = self.diagnostics.lagging.lock();
+        let lagging = self.lagging.lock();
         let mut streams: Vec<&ListedStream> = lagging.values().collect();
         streams.sort_unstable_by_key(|stream| stream.since);
         streams.into_iter().take(MAX_LAGGING_STREAMS).cloned().collect()
@@ -144,7 +136,7 @@ impl Node {
             watchers: 1,
             ..Counts::default()
         };
-        let streams: Vec<ListedStream> = self.diagnostics.streams.lock().values().cloned().collect();
+        let streams: Vec<ListedStream> = self.streams.lock().values().cloned().collect();
         for ListedStream { stream, caller, .. } in streams {
             let client = self.traffic_client(&caller);
             stream.watched().iter().for_each(|(_, key, _)| sample.count(key, &client, &watcher));
@@ -162,28 +154,21 @@ impl Node {
     /// The caller's user and address, for traffic samples.
     pub(crate) fn traffic_client(&self, caller: &Caller) -> Client {
         Client {
-            user: self.recorder().traffic.needs_user().then(|| self.user_name(caller)),
+            user: self.local.recorder.traffic.needs_user().then(|| self.callers.user_name(caller)),
             address: caller.address().map(|address| address.ip()),
         }
     }
 
-    /// Runs a write of about `bytes` to the database file, timed and under stall detection.
-    pub(crate) fn write_database<T>(&self, bytes: usize, write: impl FnOnce() -> T) -> T {
-        self.recorder()
-            .stages
-            .time(Stage::Commit, || self.now(), || self.committer().monitor(bytes, write))
-    }
-
     pub(crate) fn gauges(&self) -> Gauges {
         Gauges {
-            database_bytes: self.backend().size_in_use(),
-            throttled: host::throttled_time().saturating_sub(self.diagnostics.throttled_at_start),
+            database_bytes: self.local.backend.size_in_use(),
+            throttled: host::throttled_time().saturating_sub(self.throttled_at_start),
         }
     }
 
     /// Needs no quorum, and does not wait for the disk.
     pub(crate) fn report(&self) -> ReportResponse {
-        let (now, leader) = (self.now(), api::MemberId(self.progress().leader()));
+        let (now, leader) = (self.local.now(), api::MemberId(self.local.progress.leader()));
         let member = |member: member::Member| MemberInfo {
             id: member.id().to_string(),
             name: member.name,
@@ -200,20 +185,52 @@ impl Node {
                 lag_revisions,
             })
         };
-        let certificates = self.diagnostics.certificates.lock().clone();
+        let certificates = self.certificates.lock().clone();
         ReportResponse {
-            id: self.member_id().to_string(),
-            cluster_id: self.cluster_id().to_string(),
+            id: self.local.member_id.to_string(),
+            cluster_id: self.local.cluster_id.to_string(),
             leader: if leader.0 == 0 { String::new() } else { leader.to_string() },
-            term: self.progress().term().0,
-            members: self.cluster().members().into_iter().map(member).collect(),
-            flags: self.diagnostics.flags.clone(),
+            term: self.local.progress.term().0,
+            members: self.local.cluster.members().into_iter().map(member).collect(),
+            flags: self.flags.clone(),
             certificates,
             is_starting: !*self.is_serving().borrow(),
-            waiting_reason: self.reason(),
+            waiting_reason: self.condition.reason(),
             slow_watches: self.lagging_streams().into_iter().filter_map(slow_watch).collect(),
             backup: self.backup().map(|backup| backup.report()),
-            ..self.recorder().report(now, self.gauges())
+            ..self.local.recorder.report(now, self.gauges())
         }
     }
+}
+
+/// Keeps a watch stream in a list until it is dropped.
+pub(crate) struct Listing<'n> {
+    list: &'n StreamList,
+    key: usize,
+}
+
+impl Drop for Listing<'_> {
+    fn drop(&mut self) {
+        self.list.lock().remove(&self.key);
+    }
+}
+
+/// Members that share a process share their rejections, and the last one to start records them.
+pub(crate) fn record_rejected_handshakes(local: &Arc<Local>) {
+    let local = Arc::downgrade(local);
+    net::observe_rejections(move |listener, error, address| {
+        let Some(local) = local.upgrade() else { return };
+        let failed = Failed {
+            method: if listener == "peer" {
+                "peer-connection"
+            } else {
+                "client-connection"
+            },
+            error,
+            key: &[],
+            address,
+            request_bytes: 0,
+        };
+        local.recorder.failures.add(local.now(), &failed);
+    });
 }

@@ -10,8 +10,8 @@ use member::{Input, LEASE_RETRY_INTERVAL, Member, successor_wait};
 use telemetry::log::{self, field};
 use tokio::sync::{Notify, oneshot};
 
-use super::Node;
-use crate::queues::RaftCommand;
+use super::Local;
+use crate::queues::{RaftCommand, RaftQueue};
 
 /// Streams that require a leader are cancelled only after this many election timeouts without one, because reopening a
 /// stream costs more than retrying a request.
@@ -20,9 +20,10 @@ const MAX_NO_LEADER_CHECKS: u32 = 3;
 /// this many election timeouts after the leader's last confirmation.
 const MIN_SILENT_ELECTIONS: u32 = 4;
 
-/// Notifications about leadership. The leader's ID is in `Progress`.
-#[derive(Default)]
+/// The leader's ID is in `Progress`.
 pub(crate) struct Leadership {
+    local: Arc<Local>,
+    raft: Arc<RaftQueue>,
     /// Notified at each check from the [`MAX_NO_LEADER_CHECKS`]th without a leader. It is not kept, so that a stream
     /// that opens under the next leader is not cancelled.
     lost: Notify,
@@ -32,6 +33,16 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
+    pub(super) fn new(local: &Arc<Local>, raft: &Arc<RaftQueue>) -> Leadership {
+        Leadership {
+            local: local.clone(),
+            raft: raft.clone(),
+            lost: Notify::new(),
+            elected: Notify::new(),
+            changed: Notify::new(),
+        }
+    }
+
     /// Reports that the leader has changed or was lost.
     pub(crate) fn notify_changed(&self) {
         self.changed.notify_waiters();
@@ -52,42 +63,44 @@ impl Leadership {
     pub(crate) async fn wait_lost(&self) {
         self.lost.notified().await;
     }
-}
 
-/// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
-pub(crate) async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
-    let mut leaderless_checks = 0;
-    loop {
-        tokio::time::sleep(election_timeout).await;
-        leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
-        let silence = node.progress().condition.current_at().map(|at| node.now().saturating_sub(at));
-        // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
-        if is_leader_lost(leaderless_checks, silence, election_timeout) && !node.progress().expects_leader() {
-            node.leadership.lost.notify_waiters();
+    /// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
+    pub(crate) async fn monitor_loss(self: Arc<Self>) {
+        let election_timeout = self.local.limits.election;
+        let mut leaderless_checks = 0;
+        loop {
+            tokio::time::sleep(election_timeout).await;
+            leaderless_checks = if self.local.progress.leader() == 0 {
+                leaderless_checks + 1
+            } else {
+                0
+            };
+            let silence = self
+                .local
+                .progress
+                .condition
+                .current_at()
+                .map(|at| self.local.now().saturating_sub(at));
+            // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
+            if is_leader_lost(leaderless_checks, silence, election_timeout) && !self.local.progress.expects_leader() {
+                self.lost.notify_waiters();
+            }
         }
     }
-}
 
-/// `silence` is the time since a leader last confirmed this member, if one has.
-fn is_leader_lost(leaderless_checks: u32, silence: Option<Duration>, election_timeout: Duration) -> bool {
-    let is_long = |silence| silence >= MIN_SILENT_ELECTIONS * election_timeout;
-    leaderless_checks >= MAX_NO_LEADER_CHECKS && silence.is_none_or(is_long)
-}
-
-impl Node {
     /// Transfers leadership to `target`, and waits until this member sees it as the leader.
     ///
     /// # Errors
     /// This member is not the leader, `target` is not a voter, or the transfer times out.
     pub(crate) async fn move_leader(&self, target: MemberId) -> Result<(), Status> {
-        if self.progress().leader() != self.member_id().0 {
+        if self.local.progress.leader() != self.local.member_id.0 {
             return Err(Error::NotLeader.into());
         }
-        if self.cluster().member(target).is_none_or(|member| member.is_learner) {
+        if self.local.cluster.member(target).is_none_or(|member| member.is_learner) {
             return Err(Error::BadLeaderTransferee.into());
         }
         self.raft.execute(RaftCommand::Input(Input::PinLeader(target)));
-        if self.transfer(target, self.limits.request_timeout).await {
+        if self.transfer(target, self.local.limits.request_timeout).await {
             return Ok(());
         }
         Err(Status::new(
@@ -98,15 +111,15 @@ impl Node {
 
     /// Asks Raft to make `target` the leader. Returns whether that happened within `timeout`.
     async fn transfer(&self, target: MemberId, timeout: Duration) -> bool {
-        let (started, old) = (Instant::now(), MemberId(self.progress().leader()));
+        let (started, old) = (Instant::now(), MemberId(self.local.progress.leader()));
         let fields = [
-            field("local-member-id", self.member_id().to_string()),
+            field("local-member-id", self.local.member_id.to_string()),
             field("current-leader-member-id", old.to_string()),
             field("transferee-member-id", target.to_string()),
         ];
         log::info("leadership transfer starting", &fields);
         self.raft.execute(RaftCommand::Input(Input::TransferLeader(target)));
-        while self.progress().leader() != target.0 {
+        while self.local.progress.leader() != target.0 {
             if started.elapsed() > timeout {
                 return false;
             }
@@ -115,7 +128,7 @@ impl Node {
         log::info(
             "leadership transfer finished",
             &[
-                field("local-member-id", self.member_id().to_string()),
+                field("local-member-id", self.local.member_id.to_string()),
                 field("old-leader-member-id", old.to_string()),
                 field("new-leader-member-id", target.to_string()),
                 field("took", started.elapsed()),
@@ -126,18 +139,18 @@ impl Node {
 
     /// Moves leadership away from a member that is about to be removed. Otherwise its uncommitted proposals would be
     /// lost, and writes would stop until the next election.
-    pub(crate) async fn take_leadership_from(&self, leaving: MemberId) {
-        if leaving == self.member_id() {
-            self.transfer_leadership().await;
-        } else if self.progress().leader() == leaving.0 {
+    pub(crate) async fn take_from(&self, leaving: MemberId) {
+        if leaving == self.local.member_id {
+            self.hand_over().await;
+        } else if self.local.progress.leader() == leaving.0 {
             // Any member may request a transfer. If it times out, an election follows the removal.
-            self.transfer(self.member_id(), self.limits.election).await;
+            self.transfer(self.local.member_id, self.local.limits.election).await;
         }
     }
 
     /// If this member is the leader, transfers leadership to the best other voter, if there is one. It precedes a
     /// shutdown or this member's removal.
-    pub(crate) async fn transfer_leadership(&self) {
+    pub(crate) async fn hand_over(&self) {
         if !self.can_hand_over() {
             return;
         }
@@ -147,11 +160,11 @@ impl Node {
             }
             return;
         };
-        if !self.transfer(target, self.limits.request_timeout).await {
+        if !self.transfer(target, self.local.limits.request_timeout).await {
             log::warn(
                 "leadership transfer failed",
                 &[
-                    field("local-member-id", self.member_id().to_string()),
+                    field("local-member-id", self.local.member_id.to_string()),
                     field("transferee-member-id", target.to_string()),
                 ],
             );
@@ -159,12 +172,12 @@ impl Node {
     }
 
     fn can_hand_over(&self) -> bool {
-        self.progress().leader() == self.member_id().0 && self.has_other_voters()
+        self.local.progress.leader() == self.local.member_id.0 && self.local.has_other_voters()
     }
 
     /// Shortly after an election, a voter qualifies only by having all committed entries, which a new one briefly ends.
     async fn find_successor(&self) -> Option<MemberId> {
-        let deadline = Instant::now() + successor_wait(self.limits.election);
+        let deadline = Instant::now() + successor_wait(self.local.limits.election);
         loop {
             let (sender, successor) = oneshot::channel();
             self.raft.execute(RaftCommand::Successor(sender));
@@ -179,15 +192,15 @@ impl Node {
     /// Transfers leadership before a shutdown, and keeps it from coming back during the drain.
     pub(crate) async fn retire(&self) {
         self.raft.execute(RaftCommand::Input(Input::Retire));
-        self.transfer_leadership().await;
+        self.hand_over().await;
     }
 
     /// Waits for a response from the leader; `None` once another member leads, as a frozen leader never responds.
     pub(super) async fn while_led_by<T>(&self, leader: MemberId, response: impl Future<Output = T>) -> Option<T> {
         let mut response = std::pin::pin!(response);
         loop {
-            let changed = self.leadership.changed.notified();
-            if self.progress().leader() != leader.0 {
+            let changed = self.changed.notified();
+            if self.local.progress.leader() != leader.0 {
                 return None;
             }
             tokio::select! {
@@ -204,8 +217,8 @@ impl Node {
     /// `etcdserver: no leader` if there is none by `deadline`.
     pub(crate) async fn wait_leader(&self, deadline: Instant) -> Result<Member, Status> {
         loop {
-            let leader = MemberId(self.progress().leader());
-            if let Some(leader) = self.cluster().member(leader).filter(|leader| !leader.peer_urls.is_empty()) {
+            let leader = MemberId(self.local.progress.leader());
+            if let Some(leader) = self.local.cluster.member(leader).filter(|leader| !leader.peer_urls.is_empty()) {
                 return Ok(leader);
             }
             if time_left(deadline).is_none() {
@@ -214,6 +227,12 @@ impl Node {
             tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
         }
     }
+}
+
+/// `silence` is the time since a leader last confirmed this member, if one has.
+fn is_leader_lost(leaderless_checks: u32, silence: Option<Duration>, election_timeout: Duration) -> bool {
+    let is_long = |silence| silence >= MIN_SILENT_ELECTIONS * election_timeout;
+    leaderless_checks >= MAX_NO_LEADER_CHECKS && silence.is_none_or(is_long)
 }
 
 /// The time until `deadline`; `None` once it has passed.
@@ -226,13 +245,6 @@ pub(crate) fn time_left(deadline: Instant) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn a_waiter_sees_an_earlier_election() {
-        let leadership = Leadership::default();
-        leadership.notify_elected();
-        leadership.wait_elected().await;
-    }
 
     #[test]
     fn streams_outlast_a_partition_that_etcd_would_not_notice() {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use member::limits::MAX_LEARNERS;
 use member::{Member, MemberChange};
 
-use super::Node;
+use super::Membership;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -23,7 +23,7 @@ pub(crate) struct LearnerLimit {
     pub adding: tokio::sync::Mutex<()>,
 }
 
-impl Node {
+impl Membership {
     /// `--max-learners`
     pub(crate) fn max_learners(&self) -> usize {
         self.learner_limit.local
@@ -32,14 +32,14 @@ impl Node {
     /// Checks that every member accepts one more learner. Returns the lowest limit if all members reported theirs:
     /// those members obey a limit that the entry carries.
     pub(super) async fn check_learner_limits(&self, add: &MemberChange) -> Result<Option<usize>, Status> {
-        self.read_index().await?;
+        self.reads.read_index().await?;
         let LearnerLimit { local, assume_equal, .. } = self.learner_limit;
-        let mut members = self.cluster().members();
+        let mut members = self.local.cluster.members();
         let learners = members.iter().filter(|member| member.is_learner).count();
         let error = Error::TooManyLearners;
-        self.cluster().read(|state| add.check(state, local)).map_err(Error::from)?;
+        self.local.cluster.read(|state| add.check(state, local)).map_err(Error::from)?;
         // A member that has never started checks its limit when it joins.
-        members.retain(|member| member.is_started() && member.id() != self.member_id());
+        members.retain(|member| member.is_started() && member.id() != self.local.member_id);
         let limits = join_all(members.iter().map(|member| self.learner_limit_of(member))).await;
         for (member, limit) in members.iter().zip(&limits) {
             let reason = match limit {

@@ -1,5 +1,6 @@
 //! Drives `member::lease_call`: keep-alives and time-to-live requests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
@@ -10,31 +11,39 @@ use member::{
 };
 use prost::Message;
 
-use super::Node;
-use crate::peer_client::Forwarded;
+use super::{Leadership, Local, Proposer, Reads};
+use crate::peer_client::{Forwarded, Peers};
 
 /// How long another member's request waits for committed entries to be applied here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Node {
+pub(crate) struct Leases {
+    pub(super) peers: Peers,
+    pub(super) local: Arc<Local>,
+    pub(super) reads: Arc<Reads>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) leadership: Arc<Leadership>,
+}
+
+impl Leases {
     /// Waits up to a second for a read index, which a deposed leader does not get.
     pub(crate) async fn catch_up(&self) -> bool {
-        let applied = tokio::time::timeout(APPLY_TIMEOUT, self.read_index()).await;
+        let applied = tokio::time::timeout(APPLY_TIMEOUT, self.reads.read_index()).await;
         matches!(applied, Ok(Ok(())))
     }
 
-    /// As [`Node::catch_up`], for a request that depends only on these leases.
+    /// As [`Leases::catch_up`], for a request that depends only on these leases.
     pub(crate) async fn catch_up_on(&self, leases: Vec<LeaseId>) -> bool {
-        self.is_confirmed(self.confirm_leases(leases)).await
+        self.is_confirmed(self.reads.confirm_leases(leases)).await
     }
 
-    /// As [`Node::catch_up`], for a batch of renewals from this follower.
+    /// As [`Leases::catch_up`], for a batch of renewals from this follower.
     pub(crate) async fn catch_up_with(&self, witness: Witness) -> bool {
-        self.is_confirmed(self.confirm_with(witness)).await
+        self.is_confirmed(self.reads.confirm_with(witness)).await
     }
 
     async fn is_confirmed(&self, confirmation: impl Future<Output = Result<(), Status>>) -> bool {
-        let timeout = APPLY_TIMEOUT.max(self.limits.election);
+        let timeout = APPLY_TIMEOUT.max(self.local.limits.election);
         matches!(tokio::time::timeout(timeout, confirmation).await, Ok(Ok(())))
     }
 
@@ -43,8 +52,8 @@ impl Node {
     /// # Errors
     /// `NotFound` or `NotPrimary`.
     pub(crate) async fn renew_here(&self, id: LeaseId) -> Result<i64, LeaseError> {
-        let deadline = self.now() + self.limits.request_timeout;
-        let call = LeaseCall::forwarded(id, LeaseQuery::Renew, deadline, self.member_id());
+        let deadline = self.local.now() + self.local.limits.request_timeout;
+        let call = LeaseCall::forwarded(id, LeaseQuery::Renew, deadline, self.local.member_id);
         failpoint("beforeCheckpointInLeaseRenew").await;
         match self.drive(call).await {
             Ok(LeaseOutcome::Renewed(ttl)) => Ok(ttl),
@@ -56,7 +65,7 @@ impl Node {
     /// Renews a lease of a forwarded batch. Returns its TTL, 0 if it does not exist, and `None` if the renewal would
     /// have to wait.
     pub(crate) fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
-        let outcome = member::renew_in_batch(&self.state, id, self.now())?;
+        let outcome = member::renew_in_batch(&self.local.state, id, self.local.now())?;
         self.count_renewal(&outcome);
         Some(renewed_ttl(&outcome))
     }
@@ -66,7 +75,7 @@ impl Node {
     /// # Errors
     /// `Unavailable`, which clients retry, when no leader responds in time.
     pub(crate) async fn renew(&self, id: LeaseId) -> Result<i64, Status> {
-        let call = LeaseCall::new(id, LeaseQuery::Renew, self.now() + self.limits.request_timeout);
+        let call = LeaseCall::new(id, LeaseQuery::Renew, self.local.now() + self.local.limits.request_timeout);
         Ok(renewed_ttl(&self.drive(call).await?))
     }
 
@@ -76,19 +85,23 @@ impl Node {
     /// # Errors
     /// `NotFound` or `NotPrimary`.
     pub(crate) fn time_to_live_here(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
-        member::time_to_live(&self.state, id, keys, self.now()).map(to_response)
+        member::time_to_live(&self.local.state, id, keys, self.local.now()).map(to_response)
     }
 
     /// Gets a lease's remaining TTL from the leader; `None` if the lease does not exist.
     ///
     /// # Errors
-    /// As [`Node::renew`].
+    /// As [`Leases::renew`].
     pub(crate) async fn time_to_live(
         &self,
         id: LeaseId,
         keys: bool,
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
-        let call = LeaseCall::new(id, LeaseQuery::TimeToLive { keys }, self.now() + self.limits.request_timeout);
+        let call = LeaseCall::new(
+            id,
+            LeaseQuery::TimeToLive { keys },
+            self.local.now() + self.local.limits.request_timeout,
+        );
         match self.drive(call).await? {
             LeaseOutcome::Alive(lease) => Ok(Some(to_response(lease))),
             _ => Ok(None),
@@ -99,14 +112,14 @@ impl Node {
         let mut event = LeaseEvent::Continue;
         loop {
             let is_local = !matches!(event, LeaseEvent::Answered(_));
-            let step = call.step(self.now(), &self.state, event);
+            let step = call.step(self.local.now(), &self.local.state, event);
             if let LeaseStep::Done(result) = step {
                 result.iter().filter(|_| is_local).for_each(|outcome| self.count_renewal(outcome));
                 return result;
             }
             let running = Box::pin(self.run_step(&call, step));
             event = match call.leader() {
-                Some(leader) => self.while_led_by(leader, running).await.unwrap_or(LeaseEvent::Failed),
+                Some(leader) => self.leadership.while_led_by(leader, running).await.unwrap_or(LeaseEvent::Failed),
                 None => running.await,
             };
         }
@@ -115,12 +128,12 @@ impl Node {
     async fn run_step(&self, call: &LeaseCall, step: LeaseStep) -> LeaseEvent {
         let succeeded = match step {
             LeaseStep::Confirm => {
-                let confirmed = self.confirm_leases(vec![call.id()]).await;
+                let confirmed = self.reads.confirm_leases(vec![call.id()]).await;
                 failpoint("beforeCheckpointInLeaseRenew").await;
                 confirmed.is_ok()
             }
             LeaseStep::ReadIndex => {
-                let confirmed = self.read_index().await;
+                let confirmed = self.reads.read_index().await;
                 failpoint("beforeLookupWhenLeaseTimeToLive").await;
                 confirmed.is_ok()
             }
@@ -128,7 +141,7 @@ impl Node {
                 let request = pb::LeaseCheckpointRequest {
                     checkpoints: vec![checkpoint],
                 };
-                Box::pin(self.propose(Body::LeaseCheckpoint, &request.encode_to_vec()))
+                Box::pin(self.proposer.propose(Body::LeaseCheckpoint, &request.encode_to_vec()))
                     .await
                     .is_ok()
             }
@@ -150,9 +163,9 @@ impl Node {
                 Forwarded::Failed(_) => None,
             }
         }
-        let (id, remaining) = (call.id(), call.deadline().saturating_sub(self.now()));
+        let (id, remaining) = (call.id(), call.deadline().saturating_sub(self.local.now()));
         let witness = Some(Witness {
-            member: self.member_id(),
+            member: self.local.member_id,
             term: call.term(),
         });
         for url in &leader.peer_urls {
@@ -173,7 +186,7 @@ impl Node {
 
     fn count_renewal(&self, outcome: &LeaseOutcome) {
         if matches!(outcome, LeaseOutcome::Renewed(_)) {
-            self.metrics.debugging_lease_renewed_total.inc();
+            self.local.metrics.debugging_lease_renewed_total.inc();
         }
     }
 }

@@ -1,19 +1,23 @@
 //! Membership changes that a client requests: `member::cluster::guards` checks them, then they are proposed.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::pb::etcdserverpb::InternalAuthenticateRequest;
 use api::{Code, Error, MemberId, Status};
 use member::{
-    EntryKind, Guards, LEASE_RETRY_INTERVAL, Member, MemberChange, Rejection, ReplicationStatus, Response, STABLE_AFTER,
+    AuthResponse, Body, EntryKind, Guards, LEASE_RETRY_INTERVAL, Member, MemberChange, ROOT, Rejection,
+    ReplicationStatus, Response, STABLE_AFTER,
 };
 use telemetry::log::{self, error_field, field};
 use tokio::sync::oneshot;
 
-use super::Node;
 use super::leadership::time_left;
+use super::learners::LearnerLimit;
+use super::{Callers, Damage, Leadership, Local, Proposer, Reads, TransportSlot, encode};
 use crate::auth::Caller;
-use crate::peer_client::{LocalIdentity, PeerIdentity, Promotion};
-use crate::queues::RaftCommand;
+use crate::peer_client::{LocalIdentity, PeerIdentity, Peers, Promotion};
+use crate::queues::{RaftCommand, RaftQueue};
 
 /// The timeout of each request that probes a new peer URL.
 const ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,13 +28,26 @@ const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a promotion waits for a disconnected learner, which may be starting.
 const LEARNER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Node {
+pub(crate) struct Membership {
+    pub(super) peers: Peers,
+    pub(super) local: Arc<Local>,
+    pub(super) raft: Arc<RaftQueue>,
+    pub(super) transport: Arc<TransportSlot>,
+    pub(super) reads: Arc<Reads>,
+    pub(super) callers: Arc<Callers>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) leadership: Arc<Leadership>,
+    pub(super) damage: Arc<Damage>,
+    pub(super) learner_limit: LearnerLimit,
+}
+
+impl Membership {
     pub(super) fn with_guards<T>(&self, check: impl FnOnce(&Guards<'_>) -> T) -> T {
         check(&Guards {
-            local: self.member_id(),
-            members: self.cluster().members(),
-            uptime: &|id| self.uptime(id),
-            strict: self.limits.strict_reconfig,
+            local: self.local.member_id,
+            members: self.local.cluster.members(),
+            uptime: &|id| self.transport.uptime(id),
+            strict: self.local.limits.strict_reconfig,
             stable_after: STABLE_AFTER,
         })
     }
@@ -58,16 +75,16 @@ impl Node {
     ///
     /// # Errors
     /// A peer URL is in use, a quorum guard or the learner limit rejects the change, it is invalid, or it times out.
-    pub(crate) async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn add(&self, member: Member) -> Result<Vec<Member>, Status> {
         self.check_peer_urls_unused(&member).await?;
-        self.check_can_send_snapshot().await.map_err(|status| {
+        self.damage.check_can_send_snapshot().await.map_err(|status| {
             self.log_rejection("rejecting member add request; cannot send a snapshot", &member, status)
         })?;
         let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
         checked.map_err(|rejection| self.reject("add", &member, rejection))?;
         if !member.is_learner {
             self.warn_if_quorum_at_risk(&member);
-            return self.change_members(MemberChange::Add(member)).await;
+            return self.propose_change(MemberChange::Add(member), None).await;
         }
         let _adding = self.learner_limit.adding.lock().await;
         let add = MemberChange::Add(member.clone());
@@ -80,22 +97,23 @@ impl Node {
     /// Rejects a peer URL at which another member of any cluster, or a client port, already responds, even under
     /// another host name. A member that is added there could never join, but would count toward the quorum.
     async fn check_peer_urls_unused(&self, candidate: &Member) -> Result<(), Status> {
-        let Some(transport) = self.transport() else {
+        let Some(transport) = self.transport.get() else {
             return Ok(());
         };
         let local = LocalIdentity {
-            cluster: self.cluster_id(),
-            id: self.member_id(),
+            cluster: self.local.cluster_id,
+            id: self.local.member_id,
             life: transport.incarnation(),
         };
-        let members = self.cluster().members();
+        let members = self.local.cluster.members();
         // The membership itself rejects a URL that a member has with the same text.
         let is_new = |url: &&String| members.iter().all(|member| !member.peer_urls.contains(url));
         for url in candidate.peer_urls.iter().filter(is_new) {
             let identity = match self.peers.identify(url, local, ADDRESS_PROBE_TIMEOUT).await {
                 Ok(PeerIdentity::Itself) => self
-                    .cluster()
-                    .member(self.member_id())
+                    .local
+                    .cluster
+                    .member(self.local.member_id)
                     .map_or(PeerIdentity::Itself, PeerIdentity::Member),
                 Ok(identity) => identity,
                 // This is the usual case: the new member has not started yet.
@@ -147,24 +165,25 @@ impl Node {
     ///
     /// # Errors
     /// As for `add_member`.
-    pub(crate) async fn remove_member(&self, id: MemberId) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn remove(&self, id: MemberId) -> Result<Vec<Member>, Status> {
         let checked = self.with_guards(|guards| guards.check_remove(id));
-        checked
-            .map_err(|rejection| self.reject("remove", &self.cluster().member(id).unwrap_or_default(), rejection))?;
-        self.take_leadership_from(id).await;
-        self.change_members(MemberChange::Remove(id.0)).await
+        checked.map_err(|rejection| {
+            self.reject("remove", &self.local.cluster.member(id).unwrap_or_default(), rejection)
+        })?;
+        self.leadership.take_from(id).await;
+        self.propose_change(MemberChange::Remove(id.0), None).await
     }
 
     /// Changes a member's peer URLs.
     ///
     /// # Errors
     /// A peer URL is in use, the change is invalid, or it times out.
-    pub(crate) async fn update_member(&self, mut member: Member) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn update(&self, mut member: Member) -> Result<Vec<Member>, Status> {
         self.check_peer_urls_unused(&member).await?;
         // etcd before 3.5.37 and 3.6.18 takes this flag from the entry, and would count a learner as a voter.
-        self.read_index().await?;
-        member.is_learner = self.cluster().member(member.id()).is_some_and(|known| known.is_learner);
-        self.change_members(MemberChange::Update(member)).await
+        self.reads.read_index().await?;
+        member.is_learner = self.local.cluster.member(member.id()).is_some_and(|known| known.is_learner);
+        self.propose_change(MemberChange::Update(member), None).await
     }
 
     fn log_rejection(&self, text: &str, member: &Member, error: impl Into<Status>) -> Status {
@@ -172,7 +191,7 @@ impl Node {
         log::warn(
             text,
             &[
-                field("local-member-id", self.member_id().to_string()),
+                field("local-member-id", self.local.member_id.to_string()),
                 field("requested-member-id", member.id().to_string()),
                 error_field(&status.message),
             ],
@@ -182,19 +201,15 @@ impl Node {
 
     /// Proposes the change, and returns the members once it is applied. Raft has the new configuration by then, so the
     /// next change may follow immediately.
-    async fn change_members(&self, change: MemberChange) -> Result<Vec<Member>, Status> {
-        self.propose_change(change, None).await
-    }
-
     async fn propose_change(&self, change: MemberChange, max_learners: Option<usize>) -> Result<Vec<Member>, Status> {
-        let id = self.ids().next();
+        let id = self.local.ids.next();
         let data = change.to_entry(id, max_learners);
-        match self.propose_without_admission(id, EntryKind::ConfChange, data).await? {
+        match self.proposer.propose_without_admission(id, EntryKind::ConfChange, data).await? {
             Response::Members(members) => {
                 log::info(
                     "applied a configuration change through raft",
                     &[
-                        field("local-member-id", self.member_id().to_string()),
+                        field("local-member-id", self.local.member_id.to_string()),
                         field("raft-conf-change", change.kind().as_str_name()),
                         field("raft-conf-change-node-id", MemberId(change.member_id()).to_string()),
                     ],
@@ -208,12 +223,12 @@ impl Node {
         }
     }
 
-    /// Promotes a learner to a voter. The caller must already have passed [`Node::require_root`]. While the learner is
+    /// Promotes a learner to a voter. The caller must already have passed [`Callers::require_root`]. While the learner is
     /// catching up, this retries until `deadline`, which saves the client its own retry loop.
     ///
     /// # Errors
     /// As for `add_member`, and when the learner is not ready in time.
-    pub(crate) async fn promote_member(
+    pub(crate) async fn promote(
         &self,
         id: MemberId,
         caller: &Caller,
@@ -227,26 +242,53 @@ impl Node {
                 result = self.forward_promotion(id, caller).await;
             }
             let next = Instant::now() + PROMOTION_RETRY_INTERVAL;
-            let may_catch_up = self.active_since(id).is_some() || next < started + LEARNER_CONNECT_TIMEOUT;
+            let may_catch_up = self.transport.active_since(id).is_some() || next < started + LEARNER_CONNECT_TIMEOUT;
             if result == Err(Error::LearnerNotReady.into()) && may_catch_up && next < deadline {
                 tokio::time::sleep(PROMOTION_RETRY_INTERVAL).await;
                 continue;
             }
             match &result {
                 _ if !is_leader => {}
-                Ok(_) => self.metrics.server_learner_promote_successes.inc(),
-                Err(status) => self.metrics.server_learner_promote_failures.with(&[&status.message]).inc(),
+                Ok(_) => self.local.metrics.server_learner_promote_successes.inc(),
+                Err(status) => self.local.metrics.server_learner_promote_failures.with(&[&status.message]).inc(),
             }
             return result;
+        }
+    }
+
+    /// A token with which to forward a request to another member. The caller must already have passed
+    /// [`Callers::require_root`].
+    ///
+    /// It is the caller's own token if it has one. A certificate cannot be forwarded, so this member then issues a
+    /// token for the user `root`. That yields `None` if `root` has no password.
+    async fn token_to_forward(&self, caller: &Caller) -> Option<Vec<u8>> {
+        if let Some(token) = caller.token() {
+            return Some(token.to_vec());
+        }
+        caller.common_name().filter(|_| self.local.auth.is_enabled())?;
+        let entry = InternalAuthenticateRequest {
+            name: ROOT.to_owned(),
+            password: String::new(),
+            simple_token: self.callers.simple_token_prefix(),
+        };
+        match self.proposer.propose(Body::Authenticate, &encode(&entry)).await {
+            Ok(Response::Auth(
+                _,
+                AuthResponse::Authenticated {
+                    asker: auth_info,
+                    simple_token,
+                },
+            )) => self.callers.token_for(&auth_info, simple_token).ok().map(String::into_bytes),
+            _ => None,
         }
     }
 
     /// Only the leader knows whether a learner is ready. It requires root, so the request carries a token.
     async fn forward_promotion(&self, id: MemberId, caller: &Caller) -> Result<Vec<Member>, Status> {
         let token = self.token_to_forward(caller).await;
-        let deadline = Instant::now() + self.limits.request_timeout;
+        let deadline = Instant::now() + self.local.limits.request_timeout;
         while let Some(remaining) = time_left(deadline) {
-            let leader = self.wait_leader(deadline).await?;
+            let leader = self.leadership.wait_leader(deadline).await?;
             for url in &leader.peer_urls {
                 match self.peers.promote(url, id, token.as_deref(), remaining).await {
                     Promotion::Done(members) => return Ok(members),
@@ -254,7 +296,7 @@ impl Node {
                     Promotion::NotReady => return Err(Error::LearnerNotReady.into()),
                     Promotion::NotLearner => return Err(Error::MemberNotLearner.into()),
                     Promotion::TimedOut => return Err(Error::Timeout.into()),
-                    Promotion::Failed(_) if token.is_none() && self.auth().is_enabled() => {
+                    Promotion::Failed(_) if token.is_none() && self.local.auth.is_enabled() => {
                         return Err(certificate_not_forwardable(&leader));
                     }
                     Promotion::Failed(error) => log::warn(
@@ -271,13 +313,15 @@ impl Node {
     pub(crate) async fn promote_locally(&self, id: MemberId) -> Result<Vec<Member>, Status> {
         let status = self.replication_status().await?;
         match self.with_guards(|guards| guards.check_promote(id, &status)) {
-            Ok(()) => self.change_members(MemberChange::Promote(id.0)).await,
+            Ok(()) => self.propose_change(MemberChange::Promote(id.0), None).await,
             Err(Rejection::UnknownLearner) => {
-                self.read_index().await?;
-                let is_member = self.cluster().member(id).is_some();
+                self.reads.read_index().await?;
+                let is_member = self.local.cluster.member(id).is_some();
                 Err(if is_member { Error::LearnerNotReady } else { Error::MemberNotFound }.into())
             }
-            Err(rejection) => Err(self.reject("promote", &self.cluster().member(id).unwrap_or_default(), rejection)),
+            Err(rejection) => {
+                Err(self.reject("promote", &self.local.cluster.member(id).unwrap_or_default(), rejection))
+            }
         }
     }
 

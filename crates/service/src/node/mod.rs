@@ -1,353 +1,211 @@
-//! The member as the handlers see it: its state to read, and the queues to its threads.
+//! The mechanisms of a running member, and [`Node`], which builds them.
 //!
-//! Shared by all connection threads. It drives the state machines of single requests, and never applies an entry or
-//! writes a file.
+//! Each mechanism owns its state, and holds only the handles that it uses. It drives the state machines of single
+//! requests, and never applies an entry or writes a file. Request handlers get the whole node. A thread or a background
+//! task gets only the mechanisms that it uses.
 
 mod audit;
 mod budget;
 mod callers;
-mod cold;
-mod committer;
+mod commits;
 mod condition;
 mod copies;
+mod departure;
 mod diagnostics;
 mod leadership;
 mod learners;
 mod leases;
+mod local;
 mod members;
 mod propose;
 mod quarantine;
-mod quotas;
 mod read;
 mod redirects;
+mod transport;
+mod writes;
 
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
 
 use ::audit::Audit;
-use api::pb::etcdserverpb::ResponseHeader;
-use api::pb::quorate::BackupStatusResponse;
-use api::{ClusterId, MemberId, Status};
+use api::Status;
 use bytes::Bytes;
 use config::{Config, Feature};
-use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
-use member::{ApplyCommand, Budget, Handles, RequestIds, Waiters, WriteGate};
-use parking_lot::{Mutex, RwLock};
+use member::Waiters;
 use prost::Message;
-use recorder::Recorder;
-use telemetry::metrics::{Counter, Metrics};
-use tokio::sync::{Notify, watch};
-use world::{Clock, OsClock};
+use telemetry::metrics::Counter;
 
 use crate::auth::AuthConfig;
 use crate::peer_client::Peers;
-use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
+use crate::queues::{ApplyQueue, LogQueue, Queues, RaftQueue};
 use crate::tracing::Tracer;
 
-pub(crate) use self::audit::AuditedCall;
-pub(crate) use self::copies::DatabaseCopy;
-use committer::Committer;
-use diagnostics::Diagnostics;
-use leadership::Leadership;
-pub(crate) use leadership::monitor_leader_loss;
+pub(crate) use self::audit::{AuditedCall, Auditor};
+pub(crate) use budget::WorkBudget;
+pub(crate) use callers::Callers;
+pub(crate) use commits::Commits;
+pub(crate) use condition::Condition;
+pub(crate) use copies::{Copies, DatabaseCopy};
+pub(crate) use departure::Departure;
+pub(crate) use diagnostics::{BackupControl, Diagnostics, record_rejected_handshakes};
+pub(crate) use leadership::Leadership;
 use learners::LearnerLimit;
-pub(crate) use members::to_pb;
-use propose::Proposals;
-pub(crate) use quotas::excess_action;
-use read::Reads;
-use redirects::Redirects;
-pub(crate) use redirects::{Redirectable, unfit_error};
-
-/// Request limits and timeouts, from the flags.
-#[derive(Clone, Debug)]
-pub(crate) struct Limits {
-    /// Largest proposal after encoding, in bytes.
-    pub max_request_bytes: usize,
-    pub max_txn_ops: usize,
-    /// How long a proposal or a read index may take.
-    pub request_timeout: Duration,
-    pub watch_progress_interval: Duration,
-    /// `--election-timeout`.
-    pub election: Duration,
-    /// `--strict-reconfig-check`.
-    pub strict_reconfig: bool,
-    /// The `PriorityRequest` feature gate: an overloaded member still accepts lease revocations.
-    pub lease_revokes_first: bool,
-    /// `--warning-unary-request-duration`.
-    pub warning_unary: Duration,
-    /// `--warning-apply-duration`. It also covers reads of the local store.
-    pub warning_apply: Duration,
-}
-
-impl Limits {
-    fn of(config: &Config) -> Limits {
-        Limits {
-            max_request_bytes: config.max_request_bytes as usize,
-            max_txn_ops: config.max_txn_ops as usize,
-            request_timeout: config.request_timeout(),
-            watch_progress_interval: config.watch_progress_interval(),
-            election: config.election(),
-            strict_reconfig: config.strict_reconfig_check,
-            lease_revokes_first: config.feature_gates.is_enabled(Feature::PriorityRequest),
-            warning_unary: config.warning_unary_request_duration.to_std(),
-            warning_apply: config.warning_apply_duration.to_std(),
-        }
-    }
-
-    fn write_gate(&self) -> WriteGate {
-        WriteGate {
-            max_request_bytes: self.max_request_bytes,
-            request_timeout: self.request_timeout,
-            election_timeout: self.election,
-            max_unapplied: MAX_UNAPPLIED,
-            max_unapplied_revocations: self.lease_revokes_first.then_some(MAX_UNAPPLIED_URGENT),
-        }
-    }
-}
-
-/// The handlers' interface to the continuous backup.
-pub(crate) trait BackupControl: Send + Sync {
-    fn report(&self) -> BackupStatusResponse;
-
-    /// Completes when the target has a snapshot taken after this call.
-    fn snapshot(&self) -> http2::BoxFuture<Result<(), String>>;
-}
+pub(crate) use leases::Leases;
+pub(crate) use local::Local;
+pub(crate) use members::{Membership, to_pb};
+pub(crate) use propose::Proposer;
+pub(crate) use quarantine::Damage;
+pub(crate) use read::{Reads, probe_wal};
+pub(crate) use redirects::{Redirectable, Redirects, unfit_error};
+pub(crate) use transport::TransportSlot;
+pub(crate) use writes::{Writes, excess_action};
 
 /// The running member.
 pub(crate) struct Node {
-    state: Handles,
-    limits: Limits,
-    clock: OsClock,
-    metrics: Arc<Metrics>,
-    recorder: Recorder,
-    diagnostics: Diagnostics,
-    audit: Option<Arc<Audit>>,
-    quota_warnings: quotas::Warnings,
-    auth_config: AuthConfig,
-    peers: Peers,
-    /// It refers back to this node, so it is detached at shutdown.
-    transport: RwLock<Option<peer::Transport>>,
-    tracer: OnceLock<Tracer>,
-    backup: OnceLock<Box<dyn BackupControl>>,
+    pub auditor: Arc<Auditor>,
+    pub budget: Arc<WorkBudget>,
+    pub callers: Arc<Callers>,
+    pub commits: Arc<Commits>,
+    pub condition: Arc<Condition>,
+    pub copies: Arc<Copies>,
+    pub damage: Arc<Damage>,
+    pub departure: Arc<Departure>,
+    pub diagnostics: Arc<Diagnostics>,
+    pub leadership: Arc<Leadership>,
+    pub leases: Arc<Leases>,
+    pub membership: Arc<Membership>,
+    pub proposer: Arc<Proposer>,
+    pub reads: Arc<Reads>,
+    pub redirects: Arc<Redirects>,
+    pub transport: Arc<TransportSlot>,
+    pub writes: Arc<Writes>,
 
-    budget: Mutex<Budget>,
-    condition: condition::Condition,
-    leadership: Leadership,
-    learner_limit: LearnerLimit,
-    proposals: Proposals,
-    quarantine: watch::Sender<Option<lifecycle::Quarantine>>,
-    reads: Reads,
-    redirects: Redirects,
-    scrub_requests: (crossbeam_channel::Sender<()>, crossbeam_channel::Receiver<()>),
+    pub raft: Arc<RaftQueue>,
+    pub log: Arc<LogQueue>,
+    pub apply: Arc<ApplyQueue>,
+    pub peers: Peers,
+    /// Only with `--audit-log`.
+    pub audit: Option<Arc<Audit>>,
+    /// Only with `--enable-distributed-tracing`.
+    pub tracer: OnceLock<Tracer>,
     /// The feature gate `EarlyCommit`.
-    commits_early: bool,
-    /// Compactions that are scheduled and not finished.
-    compactions: watch::Sender<usize>,
-    removed: Notify,
-    leaving: watch::Sender<bool>,
-
-    raft: Arc<Combiner<RaftCommand>>,
-    log: Arc<Combiner<LogCommand>>,
-    apply: Arc<Combiner<ApplyCommand>>,
-    committer: Committer,
-    cold_pools: cold::ColdPools,
-    /// Dropped last: when their threads have exited, all else is released.
-    pools: Pools,
+    pub commits_early: bool,
+    /// Dropped last, for the sake of its pools.
+    pub local: Arc<Local>,
 }
 
-macro_rules! getters {
-    ($($visibility:vis $name:ident: $type:ty = $($field:ident).+;)*) => {
-        impl Node {
-            $($visibility fn $name(&self) -> &$type {
-                &self.$($field).+
-            })*
-        }
-    };
-}
+impl Deref for Node {
+    type Target = Local;
 
-getters! {
-    pub(crate) store: mvcc::Store = state.store;
-    pub(crate) backend: backend::Backend = state.backend;
-    pub(crate) lessor: member::Lessor = state.lessor;
-    pub(crate) cluster: member::Cluster = state.cluster;
-    pub(crate) alarms: member::Alarms = state.alarms;
-    pub(crate) auth: member::Auth = state.auth;
-    pub(crate) quota: member::Quota = state.quota;
-    pub(crate) prefix_quotas: member::PrefixQuotas = state.prefix_quotas;
-    pub(crate) ids: RequestIds = state.ids;
-    pub(crate) progress: Arc<member::Progress> = state.progress;
-    pub(crate) limits: Limits = limits;
-    pub(crate) metrics: Arc<Metrics> = metrics;
-    pub(crate) peers: Peers = peers;
-    pub(crate) state: Handles = state;
-    pub(crate) recorder: Recorder = recorder;
-    pub(crate) diagnostics: Diagnostics = diagnostics;
-    pub(crate) pools: Pools = pools;
-    pub(crate) leadership: Leadership = leadership;
-    pub(crate) committer: Committer = committer;
-    pub(crate) raft: Arc<Combiner<RaftCommand>> = raft;
-    pub(crate) log: Combiner<LogCommand> = log;
-    pub(crate) apply: Combiner<ApplyCommand> = apply;
+    fn deref(&self) -> &Local {
+        &self.local
+    }
 }
 
 impl Node {
+    /// Builds each mechanism from earlier ones, so no two refer to each other.
     pub(crate) fn new(
-        state: Handles,
+        local: Local,
         config: &Config,
         auth_config: AuthConfig,
-        clock: OsClock,
         peers: Peers,
         queues: &Queues,
         audit: Option<Audit>,
     ) -> Node {
-        let metrics = Metrics::new(config.metrics == "extensive");
-        Node {
-            state,
-            limits: Limits::of(config),
-            recorder: Recorder::new(&metrics, clock.now()),
-            diagnostics: Diagnostics::new(config),
-            audit: audit.map(Arc::new),
-            quota_warnings: quotas::Warnings::default(),
-            clock,
-            metrics,
+        let (local, audit) = (Arc::new(local), audit.map(Arc::new));
+        let Queues { raft, log, apply, commit } = queues;
+        let transport = Arc::new(TransportSlot::default());
+        let budget = Arc::new(WorkBudget::new(&local));
+        let leadership = Arc::new(Leadership::new(&local, raft));
+        let condition = Arc::new(Condition::new(&local));
+        let damage = Arc::new(Damage::new(&local, raft, &condition));
+        let commits = Arc::new(Commits::new(&local, &damage, commit.0.clone()));
+        let steps_aside = config.feature_gates.is_enabled(Feature::StepAside);
+        let redirects = Arc::new(Redirects::new(&local, &condition, steps_aside));
+        let reads = Arc::new(Reads::new(&local, raft, &redirects));
+        let callers = Arc::new(Callers {
+            local: local.clone(),
+            reads: reads.clone(),
             auth_config,
-            peers,
-            transport: RwLock::default(),
-            tracer: OnceLock::new(),
-            backup: OnceLock::new(),
-            budget: Mutex::default(),
-            condition: condition::Condition::default(),
-            leadership: Leadership::default(),
+        });
+        let diagnostics = Arc::new(Diagnostics::new(&local, &callers, &condition, config));
+        let auditor = Arc::new(Auditor {
+            audit: audit.clone(),
+            local: local.clone(),
+            callers: callers.clone(),
+        });
+        let copies = Arc::new(Copies {
+            local: local.clone(),
+            damage: damage.clone(),
+            budget: budget.clone(),
+        });
+        let proposer = Arc::new(Proposer {
+            local: local.clone(),
+            raft: raft.clone(),
+            apply: apply.clone(),
+            transport: transport.clone(),
+            callers: callers.clone(),
+            commits: commits.clone(),
+            waiters: Waiters::default(),
+        });
+        let writes = Arc::new(Writes {
+            local: local.clone(),
+            reads: reads.clone(),
+            callers: callers.clone(),
+            proposer: proposer.clone(),
+            damage: damage.clone(),
+            warned: Default::default(),
+        });
+        let leases = Arc::new(Leases {
+            peers: peers.clone(),
+            local: local.clone(),
+            reads: reads.clone(),
+            proposer: proposer.clone(),
+            leadership: leadership.clone(),
+        });
+        let membership = Arc::new(Membership {
+            peers: peers.clone(),
+            local: local.clone(),
+            raft: raft.clone(),
+            transport: transport.clone(),
+            reads: reads.clone(),
+            callers: callers.clone(),
+            proposer: proposer.clone(),
+            leadership: leadership.clone(),
+            damage: damage.clone(),
             learner_limit: LearnerLimit {
                 local: config.max_learners as usize,
                 assume_equal: config.assume_equal_max_learners,
-                adding: tokio::sync::Mutex::default(),
+                adding: Default::default(),
             },
-            proposals: Proposals::default(),
-            quarantine: watch::Sender::default(),
-            reads: Reads::default(),
+        });
+        Node {
+            auditor,
+            budget,
+            callers,
+            commits,
+            condition,
+            copies,
+            damage,
+            departure: Arc::default(),
+            diagnostics,
+            leadership,
+            leases,
+            membership,
+            proposer,
+            reads,
+            redirects,
+            transport,
+            writes,
+            raft: raft.clone(),
+            log: log.clone(),
+            apply: apply.clone(),
+            peers,
+            audit,
+            tracer: OnceLock::new(),
             commits_early: config.feature_gates.is_enabled(Feature::EarlyCommit),
-            scrub_requests: crossbeam_channel::bounded(1),
-            redirects: Redirects::new(config.feature_gates.is_enabled(Feature::StepAside), config.request_timeout()),
-            compactions: watch::Sender::default(),
-            removed: Notify::new(),
-            leaving: watch::Sender::default(),
-            raft: queues.raft.clone(),
-            log: queues.log.clone(),
-            apply: queues.apply.clone(),
-            committer: Committer::new(queues.commit.0.clone()),
-            cold_pools: cold::ColdPools::start(),
-            pools: Pools::start(),
+            local,
         }
-    }
-
-    pub(crate) fn member_id(&self) -> MemberId {
-        self.state.member_id
-    }
-
-    pub(crate) fn cluster_id(&self) -> ClusterId {
-        self.state.cluster_id
-    }
-
-    /// `None` before the member runs, and after it has stopped.
-    pub(crate) fn transport(&self) -> Option<peer::Transport> {
-        self.transport.read().clone()
-    }
-
-    pub(crate) fn set_transport(&self, transport: Option<peer::Transport>) {
-        *self.transport.write() = transport;
-    }
-
-    /// Only with `--enable-distributed-tracing`.
-    pub(crate) fn tracer(&self) -> Option<&Tracer> {
-        self.tracer.get()
-    }
-
-    pub(crate) fn set_tracer(&self, tracer: Tracer) {
-        self.tracer.get_or_init(|| tracer);
-    }
-
-    /// Only with `--audit-log`.
-    pub(crate) fn audit(&self) -> Option<&Arc<Audit>> {
-        self.audit.as_ref()
-    }
-
-    /// Only with `--backup-to`.
-    pub(crate) fn backup(&self) -> Option<&dyn BackupControl> {
-        self.backup.get().map(Box::as_ref)
-    }
-
-    pub(crate) fn set_backup(&self, backup: impl BackupControl + 'static) {
-        self.backup.get_or_init(|| Box::new(backup));
-    }
-
-    pub(crate) fn mark_removed(&self) {
-        self.removed.notify_one();
-    }
-
-    /// Completes when this member was removed from the cluster. For one waiter.
-    pub(crate) async fn removed(&self) {
-        self.removed.notified().await;
-    }
-
-    /// Begins the drain, which sends clients to other members.
-    pub(crate) fn begin_leaving(&self) {
-        self.leaving.send_replace(true);
-    }
-
-    /// Turns true with [`Node::begin_leaving`].
-    pub(crate) fn leaving(&self) -> watch::Receiver<bool> {
-        self.leaving.subscribe()
-    }
-
-    /// A response header. Revision 0 stands for the store's current revision.
-    pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
-        let revision = if revision == 0 { self.store().revision() } else { revision };
-        ResponseHeader {
-            revision,
-            ..self.header_without_revision()
-        }
-    }
-
-    /// A response header with revision 0, as in the Cluster service's responses.
-    pub(crate) fn header_without_revision(&self) -> ResponseHeader {
-        ResponseHeader {
-            cluster_id: self.cluster_id().0,
-            member_id: self.member_id().0,
-            revision: 0,
-            raft_term: self.progress().term().0,
-        }
-    }
-
-    /// Adds the cluster ID, member ID and term to a header from the applier, which sets only the revision.
-    pub(crate) fn fill_header(&self, header: &mut Option<ResponseHeader>) {
-        let revision = header.as_ref().map_or(0, |header| header.revision);
-        *header = Some(self.header(revision));
-    }
-
-    /// Completes when this member begins to drain its clients, for a shutdown or after its removal.
-    pub(crate) async fn wait_leaving(&self) {
-        // Cannot fail: `self` owns the sender.
-        let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
-    }
-
-    pub(crate) fn now(&self) -> Duration {
-        self.clock.now()
-    }
-
-    /// Whether this member believes that it is the leader. A deposed leader may not know yet.
-    pub(crate) fn leads(&self) -> bool {
-        self.state.leads()
-    }
-
-    /// The time since which member `id` has been connected; `None` if it is not.
-    pub(crate) fn active_since(&self, id: MemberId) -> Option<Instant> {
-        self.transport()?.active_since(id)
-    }
-
-    /// As [`member::handles::Uptime`].
-    fn uptime(&self, id: MemberId) -> Option<Duration> {
-        Some(self.active_since(id)?.elapsed())
     }
 }
 
@@ -378,13 +236,4 @@ pub(crate) fn store_error(error: mvcc::MvccError) -> Status {
 /// Encodes a protobuf message, usually for a proposal.
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
-}
-
-/// The database's schema version; empty if it records none.
-pub(crate) fn storage_version(node: &Node) -> String {
-    let recorded = node
-        .cluster()
-        .storage_version()
-        .filter(|version| (version.major, version.minor) > (3, 5));
-    recorded.map(|version| version.to_string()).unwrap_or_default()
 }

@@ -3,24 +3,32 @@
 //!
 //! The request ID in the entry's header connects the applier's result to the waiting caller.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::RequestHeader;
 use api::{Error, Status};
 use bytes::Bytes;
 use member::{
-    ApplyCommand, Body, Content, EntryKind, Input, Proposal, ProposalId, Response, Space, Waiters, check_space,
+    ApplyCommand, Body, Content, EntryKind, Input, PendingWrite, Proposal, ProposalId, Response, Space, Waiters,
+    check_space,
 };
 use telemetry::metrics::Metrics;
+use tokio::sync::oneshot;
 
-use super::{AuditedCall, Node, WaiterGuard};
+use super::{AuditedCall, Callers, Commits, Local, TransportSlot, WaiterGuard};
 use crate::auth::Caller;
-use crate::queues::{RaftCommand, Waiter};
+use crate::queues::{ApplyQueue, RaftCommand, RaftQueue, Waiter};
 
-/// The callers that wait for their proposals to be applied, by request ID.
-#[derive(Default)]
-pub(crate) struct Proposals {
-    waiters: Waiters<Waiter<Result<Response, Status>>>,
+pub(crate) struct Proposer {
+    pub(super) local: Arc<Local>,
+    pub(super) raft: Arc<RaftQueue>,
+    pub(super) apply: Arc<ApplyQueue>,
+    pub(super) transport: Arc<TransportSlot>,
+    pub(super) callers: Arc<Callers>,
+    pub(super) commits: Arc<Commits>,
+    /// The callers that wait for their proposals to be applied, by request ID.
+    pub(super) waiters: Waiters<Waiter<Result<Response, Status>>>,
 }
 
 /// Records a request's latency when dropped, so that cancelled requests are counted too.
@@ -37,55 +45,77 @@ impl Drop for LatencyTimer<'_> {
     }
 }
 
-/// Takes a write out of the admission queue when its caller cancels or times out. An admitted write may still commit.
-struct CancelOnDrop<'a> {
-    node: &'a Node,
+/// A proposal that the replicator has. Dropping it takes it out of the admission queue, as when its caller cancels or
+/// times out. An admitted write may still commit.
+pub(super) struct Submitted<'p> {
+    proposer: &'p Proposer,
     id: u64,
+    write: PendingWrite,
+    at: Duration,
+    result: oneshot::Receiver<Result<Response, Status>>,
+    timer: Option<LatencyTimer<'p>>,
 }
 
-impl Drop for CancelOnDrop<'_> {
+impl Drop for Submitted<'_> {
     fn drop(&mut self) {
-        if self.node.proposals.waiters.take(self.id).is_some() {
-            self.node.metrics.server_proposals_failed_total.inc();
-            self.node.raft.send(RaftCommand::Input(Input::Cancel(ProposalId(self.id))));
+        let Proposer { local, raft, waiters, .. } = self.proposer;
+        if waiters.take(self.id).is_some() {
+            local.metrics.server_proposals_failed_total.inc();
+            raft.send(RaftCommand::Input(Input::Cancel(ProposalId(self.id))));
         }
     }
 }
 
-impl Node {
+impl Submitted<'_> {
+    /// Waits until this member has applied the proposal. After a timeout, it may still commit.
+    pub(super) async fn wait(&mut self) -> Result<Response, Status> {
+        let Proposer { local, transport, .. } = self.proposer;
+        let mut now = self.at;
+        let result = loop {
+            if let Ok(result) = tokio::time::timeout(self.write.next_check(now), &mut self.result).await {
+                break result.unwrap_or_else(|_| Err(Error::Stopped.into()));
+            }
+            now = local.now();
+            self.write.check(now, &local.state, &|id| transport.uptime(id))?;
+        };
+        local.recorder.stages.end_send(self.id, || local.now());
+        if let Some(timer) = &mut self.timer {
+            timer.succeeded = result.is_ok();
+        }
+        result
+    }
+}
+
+impl Proposer {
     /// Proposes a request on this member's own behalf, and waits until this member has applied it.
     pub(crate) async fn propose(&self, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_for(&Caller::Itself, body, raw).await
     }
 
-    /// Proposes a client's request with the caller's identity, and waits until this member has applied it. `raw` is the
-    /// encoded request. After a timeout, the request may still commit.
+    /// Proposes a client's request that no prefix quota limits, and waits until this member has applied it.
     pub(crate) async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
-        self.propose_shared(caller, body, Bytes::copy_from_slice(raw)).await
+        self.submit(caller, body, Bytes::copy_from_slice(raw)).await?.wait().await
     }
 
-    /// As [`Node::propose_for`], without a copy of the request while it is queued.
-    pub(crate) async fn propose_shared(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
-        let mut timer = LatencyTimer {
-            metrics: &self.metrics,
+    /// Passes a request to the replicator's admission, with the caller's identity. `raw` is the encoded request.
+    pub(super) async fn submit(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Submitted<'_>, Status> {
+        let Proposer {
+            local, callers, commits, ..
+        } = self;
+        let timer = LatencyTimer {
+            metrics: &local.metrics,
             body,
             started: Instant::now(),
             succeeded: false,
         };
-        let result = self.propose_and_wait(caller, body, raw).await;
-        timer.succeeded = result.is_ok();
-        result
-    }
-
-    async fn propose_and_wait(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
-        let gate = self.limits.write_gate();
-        gate.check_backlog(body, &self.state, || self.is_database_behind())
-            .inspect_err(|_| self.metrics.server_proposals_failed_total.inc())?;
+        let gate = local.limits.write_gate();
+        gate.check_backlog(body, &local.state, || commits.is_database_behind())
+            .inspect_err(|_| local.metrics.server_proposals_failed_total.inc())?;
         if !matches!(body, Body::Put | Body::DeleteRange | Body::Txn) {
-            self.catch_up_for_jwt(caller).await?;
+            callers.catch_up_for_jwt(caller).await?;
         }
-        let auth_info = self.identify(caller).await?;
-        let id = self.ids().next();
+        let auth_info = callers.identify(caller).await?;
+        let id = local.ids.next();
         let origin = caller.origin(&auth_info.username);
         let header = RequestHeader {
             id,
@@ -93,15 +123,14 @@ impl Node {
             auth_revision: auth_info.revision,
         };
         let timeout = caller.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let write = gate.submission(self.now(), origin, timeout, (header, body, raw))?;
+        let write = gate.submission(local.now(), origin, timeout, (header, body, raw))?;
         if let Content::Request(header, ..) = &write.content {
             AuditedCall::with_current(|call| call.submit(id, Some(body), &header.username));
         }
-        self.await_applied(id, RaftCommand::Submit(write)).await
+        self.send(id, RaftCommand::Submit(write), Some(timer))
     }
 
-    /// Proposes an entry that skips admission, and waits for its result. It sends `RaftCommand::Propose`; the `propose`
-    /// methods send `RaftCommand::Submit`, which goes through admission.
+    /// Proposes an entry that skips admission, and waits for its result.
     pub(crate) async fn propose_without_admission(
         &self,
         id: u64,
@@ -115,38 +144,41 @@ impl Node {
             of_leader: false,
         };
         AuditedCall::with_current(|call| call.submit(id, None, ""));
-        self.await_applied(id, RaftCommand::Propose(proposal)).await
+        self.send(id, RaftCommand::Propose(proposal), None)?.wait().await
     }
 
-    /// Registers a waiter before it submits `command`, so that the result cannot be missed. While it waits, it checks
-    /// periodically whether the write has timed out.
-    async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
-        if self.cluster().is_shadow() {
+    /// Registers a waiter before it sends `command`, so that the result cannot be missed.
+    fn send<'p>(
+        &'p self,
+        id: u64,
+        command: RaftCommand,
+        timer: Option<LatencyTimer<'p>>,
+    ) -> Result<Submitted<'p>, Status> {
+        if self.local.cluster.is_shadow() {
             return Err(Error::NotSupportedForLearner.into());
         }
-        let mut now = self.now();
-        let write = self.limits.write_gate().begin_wait(now, &self.state);
-        let (waiter, mut receiver) = Waiter::new();
-        self.proposals.waiters.register(id, waiter);
-        let _cancel = CancelOnDrop { node: self, id };
+        let at = self.local.now();
+        let write = self.local.limits.write_gate().begin_wait(at, &self.local.state);
+        let (waiter, result) = Waiter::new();
+        self.waiters.register(id, waiter);
         self.raft.execute_batched(command);
-        loop {
-            if let Ok(result) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
-                self.recorder.stages.end_send(id, || self.now());
-                return result.unwrap_or_else(|_| Err(Error::Stopped.into()));
-            }
-            now = self.now();
-            write.check(now, &self.state, &|id| self.uptime(id))?;
-        }
+        Ok(Submitted {
+            proposer: self,
+            id,
+            write,
+            at,
+            result,
+            timer,
+        })
     }
 
     /// The caller that waits for this proposal, if it still does.
-    pub(crate) fn take_proposer(&self, id: u64) -> Option<Waiter<Result<Response, Status>>> {
-        self.proposals.waiters.take(id)
+    pub(crate) fn take_waiter(&self, id: u64) -> Option<Waiter<Result<Response, Status>>> {
+        self.waiters.take(id)
     }
 
-    pub(crate) fn pending_proposals(&self) -> usize {
-        self.proposals.waiters.len()
+    pub(crate) fn pending(&self) -> usize {
+        self.waiters.len()
     }
 
     /// Rejects a request that would exceed the database quota. It first waits for the NOSPACE alarm to be raised, so
@@ -155,36 +187,36 @@ impl Node {
     /// # Errors
     /// `etcdserver: mvcc: database space exceeded`.
     pub(crate) async fn check_quota(&self, cost: u64) -> Result<(), Status> {
-        let space = check_space(&self.state, cost);
+        let space = check_space(&self.local.state, cost);
         if space == Space::Fits {
             return Ok(());
         }
         if space == Space::RaiseAlarm {
-            let id = self.ids().next();
+            let id = self.local.ids.next();
             let (waiter, receiver) = Waiter::new();
-            self.proposals.waiters.register(id, waiter);
+            self.waiters.register(id, waiter);
             let _guard = WaiterGuard {
-                waiters: &self.proposals.waiters,
+                waiters: &self.waiters,
                 id,
                 abandon_counters: &[],
             };
             self.apply.send(ApplyCommand::Full(id));
             // The request is rejected even if raising the alarm fails or times out.
-            let _ = tokio::time::timeout(self.limits.request_timeout, receiver).await;
+            let _ = tokio::time::timeout(self.local.limits.request_timeout, receiver).await;
         }
         Err(Error::NoSpace.into())
     }
 
     /// Fails all waiting callers once this member applies no more entries. Their proposals may or may not commit.
-    pub(crate) fn fail_pending_proposals(&self) {
-        for (_, waiter) in self.proposals.waiters.take_all() {
+    pub(crate) fn fail_pending(&self) {
+        for (_, waiter) in self.waiters.take_all() {
             waiter.wake(Err(Error::Stopped.into()));
         }
     }
 
     /// Fails a proposal, if its caller still waits.
-    pub(crate) fn reject_proposal(&self, id: u64, status: Status) {
-        if let Some(waiter) = self.proposals.waiters.take(id) {
+    pub(crate) fn reject(&self, id: u64, status: Status) {
+        if let Some(waiter) = self.waiters.take(id) {
             waiter.wake(Err(status));
         }
     }

@@ -1,4 +1,4 @@
-//! Drives `member::fitness::redirect` for the client connections, and tells handlers of this member's fitness.
+//! Drives [`Redirector`] for the client connections, and tells handlers of this member's fitness.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -14,7 +14,7 @@ use member::{Call, Cause, Connection, Decision, MAX_RETRIED_BYTES, Outlook, Redi
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-use super::Node;
+use super::{Condition, Local};
 use crate::auth::Caller;
 
 /// How often a call that waits for a decision asks again.
@@ -32,7 +32,9 @@ struct Stall {
     lasting_from: Duration,
 }
 
-pub(super) struct Redirects {
+pub(crate) struct Redirects {
+    local: Arc<Local>,
+    condition: Arc<Condition>,
     /// The feature gate `StepAside`.
     is_enabled: bool,
     /// Whether there is a stall. It is all that a working member's calls read here.
@@ -41,18 +43,6 @@ pub(super) struct Redirects {
     redirector: Mutex<Redirector>,
     /// For each open connection, the signal to send GOAWAY.
     drains: Mutex<BTreeMap<Connection, Arc<Notify>>>,
-}
-
-impl Redirects {
-    pub(super) fn new(is_enabled: bool, request_timeout: Duration) -> Redirects {
-        Redirects {
-            is_enabled,
-            is_stalled: AtomicBool::new(false),
-            stall: watch::Sender::default(),
-            redirector: Mutex::new(Redirector::new(request_timeout)),
-            drains: Mutex::default(),
-        }
-    }
 }
 
 fn identify(connection: &http2::Connection) -> Connection {
@@ -102,12 +92,12 @@ impl Redirectable<'_> {
 }
 
 /// Tells the redirector when a connection has closed.
-struct OpenConnection(Arc<Node>, Connection);
+struct OpenConnection(Arc<Redirects>, Connection);
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.0.redirects.redirector.lock().close(self.1);
-        self.0.redirects.drains.lock().remove(&self.1);
+        self.0.redirector.lock().close(self.1);
+        self.0.drains.lock().remove(&self.1);
     }
 }
 
@@ -120,51 +110,60 @@ pub(crate) fn unfit_error(cause: Cause) -> Status {
     Status::new(Code::Unavailable, text)
 }
 
-impl Node {
+impl Redirects {
+    pub(super) fn new(local: &Arc<Local>, condition: &Arc<Condition>, is_enabled: bool) -> Redirects {
+        Redirects {
+            local: local.clone(),
+            condition: condition.clone(),
+            is_enabled,
+            is_stalled: AtomicBool::new(false),
+            stall: watch::Sender::default(),
+            redirector: Mutex::new(Redirector::new(local.limits.request_timeout)),
+            drains: Mutex::default(),
+        }
+    }
+
     pub(crate) fn steps_aside(&self) -> bool {
-        self.redirects.is_enabled
+        self.is_enabled
     }
 
     pub(crate) fn set_verdict(&self, verdict: Verdict) {
-        self.refresh_health();
-        let redirects = &self.redirects;
-        if !redirects.is_enabled {
+        self.condition.refresh_health();
+        if !self.is_enabled {
             return;
         }
-        let delay = verdict.redirect_delay(self.limits.request_timeout, self.limits.election);
-        let earlier = redirects.stall.borrow().map_or(Duration::MAX, |stall| stall.lasting_from);
+        let delay = verdict.redirect_delay(self.local.limits.request_timeout, self.local.limits.election);
+        let earlier = self.stall.borrow().map_or(Duration::MAX, |stall| stall.lasting_from);
         let stall = verdict.cause().zip(delay).map(|(cause, delay)| Stall {
             cause,
-            lasting_from: earlier.min(self.now() + delay),
+            lasting_from: earlier.min(self.local.now() + delay),
         });
-        redirects.redirector.lock().set_verdict(verdict);
-        redirects.is_stalled.store(stall.is_some(), Ordering::Release);
+        self.redirector.lock().set_verdict(verdict);
+        self.is_stalled.store(stall.is_some(), Ordering::Release);
         // Each change wakes all streams.
-        redirects
-            .stall
-            .send_if_modified(|current| std::mem::replace(current, stall) != stall);
+        self.stall.send_if_modified(|current| std::mem::replace(current, stall) != stall);
     }
 
-    /// Whether calls must pass [`Node::admit`]. A learner serves no call that needs a quorum.
+    /// Whether calls must pass [`Redirects::admit`]. A learner serves no call that needs a quorum.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.redirects.is_stalled.load(Ordering::Acquire) && !self.cluster().is_local_learner()
+        self.is_stalled.load(Ordering::Acquire) && !self.local.cluster.is_local_learner()
     }
 
     /// The cause of a stall that has outlasted the request timeout, or of a quarantine.
     pub(crate) fn lasting_stall(&self) -> Option<Cause> {
-        let stall = (*self.redirects.stall.borrow())?;
+        let stall = (*self.stall.borrow())?;
         // A very slow disk is always stalled, but completes each call in time.
-        let times_out =
-            stall.cause == Cause::Damaged || self.progress().condition.longest_wait() >= self.limits.request_timeout;
-        (times_out && self.now() >= stall.lasting_from).then_some(stall.cause)
+        let times_out = stall.cause == Cause::Damaged
+            || self.local.progress.condition.longest_wait() >= self.local.limits.request_timeout;
+        (times_out && self.local.now() >= stall.lasting_from).then_some(stall.cause)
     }
 
-    /// As [`Node::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd. A member
+    /// As [`Redirects::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd. A member
     /// that refuses every key is unhealthy even if no other member could serve its clients.
     pub(crate) fn unhealthy_cause(&self) -> Option<Cause> {
-        if self.condition().health == Health::Distrusted {
+        if self.condition.state().health == Health::Distrusted {
             Some(Cause::Damaged)
-        } else if self.progress().condition.outlook() == Outlook::QuorumGone {
+        } else if self.local.progress.condition.outlook() == Outlook::QuorumGone {
             None
         } else {
             self.lasting_stall()
@@ -177,13 +176,13 @@ impl Node {
     }
 
     async fn watch_stall<T>(&self, interval: Duration, mut check: impl FnMut() -> Option<T>) -> T {
-        let mut stall = self.redirects.stall.subscribe();
+        let mut stall = self.stall.subscribe();
         loop {
             let lasting_from = stall.borrow_and_update().map(|stall| stall.lasting_from);
             if let Some(result) = check() {
                 return result;
             }
-            let until_lasting = lasting_from.and_then(|from| from.checked_sub(self.now()));
+            let until_lasting = lasting_from.and_then(|from| from.checked_sub(self.local.now()));
             tokio::select! {
                 _ = stall.changed() => {}
                 () = tokio::time::sleep(until_lasting.unwrap_or(interval)), if lasting_from.is_some() => {}
@@ -193,20 +192,23 @@ impl Node {
 
     /// Implements [`http2::Service::connect`].
     #[expect(clippy::async_yields_async, reason = "the connection awaits the second future after its handshake")]
-    pub(crate) fn hold_connection(self: &Arc<Node>, connection: &http2::Connection) -> BoxFuture<BoxFuture<()>> {
+    pub(crate) fn hold_connection(self: &Arc<Self>, connection: &http2::Connection) -> BoxFuture<BoxFuture<()>> {
         let (open, drain) = (OpenConnection(self.clone(), identify(connection)), Arc::new(Notify::new()));
-        self.redirects.drains.lock().insert(open.1, drain.clone());
-        let hold = self.is_stalled().then(|| self.redirector().connect(self.now(), open.1)).flatten();
+        self.drains.lock().insert(open.1, drain.clone());
+        let hold = self
+            .is_stalled()
+            .then(|| self.redirector().connect(self.local.now(), open.1))
+            .flatten();
         Box::pin(async move {
             if let Some(hold) = hold {
-                let mut stall = open.0.redirects.stall.subscribe();
+                let mut stall = open.0.stall.subscribe();
                 let _ = tokio::time::timeout(hold.delay, stall.wait_for(Option::is_none)).await;
             }
             let drained: BoxFuture<()> = Box::pin(async move {
-                let OpenConnection(node, connection) = &open;
+                let OpenConnection(redirects, connection) = &open;
                 if let Some(hold) = hold {
                     tokio::time::sleep(hold.window).await;
-                    if node.redirector().expire(node.now(), *connection) {
+                    if redirects.redirector().expire(redirects.local.now(), *connection) {
                         return;
                     }
                 }
@@ -217,8 +219,8 @@ impl Node {
     }
 
     fn redirector(&self) -> MutexGuard<'_, Redirector> {
-        let are_others_fit = self.progress().condition.outlook() == Outlook::OthersFit;
-        let mut redirector = self.redirects.redirector.lock();
+        let are_others_fit = self.local.progress.condition.outlook() == Outlook::OthersFit;
+        let mut redirector = self.redirector.lock();
         redirector.set_others_fit(are_others_fit);
         redirector
     }
@@ -232,7 +234,7 @@ impl Node {
             arrived,
             deadline: caller
                 .deadline()
-                .map(|at| self.now() + at.saturating_duration_since(Instant::now())),
+                .map(|at| self.local.now() + at.saturating_duration_since(Instant::now())),
             can_be_held: is_grpc_go(caller),
             retries: call.retries(),
         };
@@ -242,26 +244,26 @@ impl Node {
     /// Carries out a decision. Returns the refusal that it calls for, if any.
     fn carry_out(&self, connection: Connection, decision: Decision) -> Option<Status> {
         if decision == Decision::ServeAndDrain {
-            self.redirects.drains.lock().get(&connection)?.notify_one();
+            self.drains.lock().get(&connection)?.notify_one();
         }
-        let cause = self.redirects.stall.borrow().map_or(Cause::NoQuorum, |stall| stall.cause);
+        let cause = self.stall.borrow().map_or(Cause::NoQuorum, |stall| stall.cause);
         (decision == Decision::Refuse).then(|| {
-            self.metrics.redirected_calls_total.inc();
+            self.local.metrics.redirected_calls_total.inc();
             unfit_error(cause).unprocessed()
         })
     }
 
     /// Whether the call fails here for lack of a leader, while another member may have one.
     fn misses_leader(&self, caller: &Caller) -> bool {
-        let progress = self.progress();
+        let progress = &self.local.progress;
         caller.needs_leader() && !progress.expects_leader() && progress.condition.outlook() != Outlook::QuorumGone
     }
 
     /// Whether a stalled member can complete this call all the same, as behind a wrong MTU.
     fn can_complete(&self, call: Redirectable<'_>, cause: Cause) -> bool {
-        let is_recent = |at| self.now() < at + self.limits.election;
+        let is_recent = |at| self.local.now() < at + self.local.limits.election;
         let is_small = call.message.len() <= SMALL_REQUEST_BYTES;
-        cause == Cause::WritesLost && is_small && self.progress().condition.current_at().is_some_and(is_recent)
+        cause == Cause::WritesLost && is_small && self.local.progress.condition.current_at().is_some_and(is_recent)
     }
 
     /// Decides whether a stalled member serves a new call that needs a quorum.
@@ -269,16 +271,16 @@ impl Node {
     /// # Errors
     /// The call is refused as unprocessed, so that the client retries it on another connection.
     pub(crate) async fn admit(&self, call: Redirectable<'_>) -> Result<(), Status> {
-        let Some((connection, described)) = self.describe(call, self.now()) else {
+        let Some((connection, described)) = self.describe(call, self.local.now()) else {
             return Ok(());
         };
-        self.redirector().recognize(self.now(), connection, described);
+        self.redirector().recognize(self.local.now(), connection, described);
         loop {
             let cause = self.lasting_stall();
             let decision = if self.misses_leader(call.caller) && (cause.is_some() || call.method == Method::Watch) {
-                self.redirector().reconsider_failing(self.now(), connection, described)
+                self.redirector().reconsider_failing(self.local.now(), connection, described)
             } else if cause.is_some_and(|cause| described.retries != Retries::Once || !self.can_complete(call, cause)) {
-                self.redirector().reconsider(self.now(), connection, described)
+                self.redirector().reconsider(self.local.now(), connection, described)
             } else {
                 self.admit_local(call.caller);
                 Decision::Serve
@@ -286,7 +288,7 @@ impl Node {
             let Decision::WaitUntil(at) = decision else {
                 return self.carry_out(connection, decision).map_or(Ok(()), Err);
             };
-            tokio::time::sleep(at.saturating_sub(self.now()).min(DECISION_POLL)).await;
+            tokio::time::sleep(at.saturating_sub(self.local.now()).min(DECISION_POLL)).await;
         }
     }
 
@@ -303,13 +305,13 @@ impl Node {
 
     /// Completes when a read that has waited for this long must end, so that its client repeats it elsewhere.
     pub(crate) async fn displaced_read(&self, call: Redirectable<'_>, waited: Duration) -> Status {
-        let described = self.describe(call, self.now().saturating_sub(waited));
+        let described = self.describe(call, self.local.now().saturating_sub(waited));
         let Some((connection, described)) = described.filter(|(_, call)| call.retries != Retries::Never) else {
             return std::future::pending().await;
         };
         self.watch_stall(DECISION_POLL, || {
             self.lasting_stall()?;
-            let decision = self.redirector().reconsider(self.now(), connection, described);
+            let decision = self.redirector().reconsider(self.local.now(), connection, described);
             self.carry_out(connection, decision)
         })
         .await
@@ -317,7 +319,7 @@ impl Node {
 
     /// Completes when a stream must end, so that its client reopens it elsewhere.
     pub(crate) async fn displaced_stream(&self, call: Redirectable<'_>, is_movable: impl Fn(Cause) -> bool) -> Status {
-        let opened = self.now();
+        let opened = self.local.now();
         self.watch_fitness(|| {
             let cause = self.lasting_stall().filter(|cause| self.is_stalled() && is_movable(*cause))?;
             // clientv3 fetches a new token for each stream, which needs a quorum. A failure ends the stream for good.
@@ -326,16 +328,16 @@ impl Node {
             let described = self.describe(call, opened).filter(|(_, call)| call.retries != Retries::Never);
             let Some((connection, mut described)) = described else {
                 // This client may reopen the stream here, so it must not end at once again.
-                if needs_login || self.now() < opened + self.limits.request_timeout {
+                if needs_login || self.local.now() < opened + self.local.limits.request_timeout {
                     return None;
                 }
-                self.metrics.redirected_calls_total.inc();
+                self.local.metrics.redirected_calls_total.inc();
                 return Some(unfit_error(cause));
             };
             if needs_login && described.can_be_held {
                 described.retries = Retries::AfterLogin;
             }
-            let decision = self.redirector().reconsider(self.now(), connection, described);
+            let decision = self.redirector().reconsider(self.local.now(), connection, described);
             self.carry_out(connection, decision)
         })
         .await
@@ -347,7 +349,7 @@ impl Node {
             return None;
         }
         let (connection, described) = self.describe(call, Duration::ZERO)?;
-        let decision = self.redirector().reconsider_failing(self.now(), connection, described);
+        let decision = self.redirector().reconsider_failing(self.local.now(), connection, described);
         self.carry_out(connection, decision)
     }
 }

@@ -18,8 +18,6 @@ pub(crate) const JOIN_PATH: &str = "/members/join";
 pub(crate) const PROMOTE_PATH: &str = "/members/join/promote";
 /// In each response of a process that waits to join. The value identifies the process.
 pub(crate) const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
-/// In those responses of an earlier release, if the process has no data.
-pub(crate) const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
 /// In the response to `/members`: the ID of the member that responds. Only if the request has this header too.
 pub(crate) const RESPONDER: HeaderName = HeaderName::from_static("quorate-member");
 /// In the response to `/members`; see [`ExistingCluster::is_restored`].
@@ -64,7 +62,7 @@ pub struct JoinRequest {
     /// Asks only whether it would be admitted. Nothing changes.
     #[prost(bool, tag = "4")]
     pub is_trial: bool,
-    /// The applicant has compared its token and its list with the cluster's. Earlier releases do not.
+    /// The applicant has compared its token and its list with the cluster's. Quorate 0.2.0 does not.
     #[prost(bool, tag = "5")]
     pub has_checked_cluster: bool,
 }

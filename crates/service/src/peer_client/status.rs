@@ -9,8 +9,7 @@ use lifecycle::{ExistingCluster, Lineage, Status};
 use net::Call;
 use prost::Message;
 
-use super::calls::{Peers, cluster_header, members_from_json};
-use super::healing::{EMPTY, REPAIR_PATH};
+use super::calls::{Peers, members_from_json};
 
 pub(crate) const STATUS_PATH: &str = "/members/status";
 pub(crate) const PREDECESSOR_PATH: &str = "/members/predecessor";
@@ -103,11 +102,6 @@ impl Peers {
         match response.status {
             StatusCode::OK => decode_status(response.body),
             StatusCode::NOT_FOUND => self.infer_status(url, timeout).await,
-            // An earlier release that waits to join. It shows neither its name nor its flags.
-            _ if response.headers.contains_key(EMPTY) => Some(Status {
-                empty_for: Some(0),
-                ..Status::default()
-            }),
             _ => None,
         }
     }
@@ -118,16 +112,11 @@ impl Peers {
         Lineage::decode(&response.body)
     }
 
-    /// For etcd and earlier releases.
+    /// For etcd.
     async fn infer_status(&self, url: &str, timeout: Duration) -> Option<Status> {
         let id = self.members(url, timeout).await.ok()?.id;
-        let mut call = Call::get(REPAIR_PATH);
-        call.headers = cluster_header(id);
-        // Both requests succeed only after a linearizable read.
-        let repair = self.request(url, &call, timeout).await.map(|response| response.status).ok();
-        let offers_copy = repair == Some(StatusCode::OK);
-        let is_current =
-            offers_copy || repair == Some(StatusCode::NOT_FOUND) && self.downgrade_enabled(url, timeout).await.is_ok();
+        // It succeeds only after a linearizable read.
+        let is_current = self.downgrade_enabled(url, timeout).await.is_ok();
         let cluster = self.members(url, timeout).await.ok().filter(|remote| remote.id == id)?;
         let listed = cluster.members.iter().find(|member| member.peer_urls.iter().any(|at| at == url));
         let mut member = None;
@@ -142,7 +131,6 @@ impl Peers {
             member,
             cluster: Some(cluster.into()),
             is_current,
-            offers_copy,
             ..Status::default()
         })
     }

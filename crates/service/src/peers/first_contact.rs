@@ -1,38 +1,38 @@
-//! Holds the peers' Raft messages back until `lifecycle::machine` has confirmed this member's ID.
+//! Holds the peers' Raft messages back until [`lifecycle::Lifecycle`] has confirmed this member's ID.
 //!
 //! It asks each peer in two ways: over HTTP, which etcd also serves, and by a note, which also works if only the peer can
-//! open connections.
+//! open connections. [`ContactRound`] decides how long to wait for them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use api::MemberId;
 use api::pb::raftpb::Message;
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lifecycle::{ExistingCluster, FirstContact, reported_members};
+use lifecycle::{ContactRound, ExistingCluster, FirstContact, reported_members};
 use member::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 use super::endpoints::members_json;
-use crate::node::Node;
+use crate::node::{Local, Node, TransportSlot};
+use crate::peer_client::Peers;
 use crate::peer_client::calls::members_from_json;
 use crate::peer_client::relay::{MEMBERS_REQUEST, MEMBERS_RESPONSE};
-use crate::queues::RaftCommand;
+use crate::queues::{RaftCommand, RaftQueue};
 
 /// Raft repeats a lost message, but only after a timeout that would delay the first election.
 const MAX_HELD_MESSAGES: usize = 32;
-const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Peers are asked this often, and sooner when one sends a message.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
-const MIN_INTERVAL: Duration = Duration::from_millis(10);
-/// After enough confirmations, a slower peer has this long to object.
-const OBJECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct Gate {
+    local: Arc<Local>,
+    raft: Arc<RaftQueue>,
+    transport: Arc<TransportSlot>,
+    peers: Peers,
     is_closed: AtomicBool,
     held: Mutex<VecDeque<Message>>,
     arrived: Notify,
@@ -45,8 +45,12 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    pub(crate) fn new(is_restored: bool, incarnation: u64) -> Gate {
+    pub(crate) fn new(node: &Node, is_restored: bool, incarnation: u64) -> Gate {
         Gate {
+            local: node.local.clone(),
+            raft: node.raft.clone(),
+            transport: node.transport.clone(),
+            peers: node.peers.clone(),
             is_closed: AtomicBool::new(false),
             held: Mutex::default(),
             arrived: Notify::new(),
@@ -57,17 +61,17 @@ impl Gate {
     }
 
     /// Responds to a new member's [`MEMBERS_REQUEST`].
-    pub(crate) fn respond(&self, node: &Node, to: MemberId, mut request: Bytes) {
-        let Some((incarnation, transport)) = request.try_get_u64().ok().zip(node.transport()) else {
+    pub(crate) fn respond(&self, to: MemberId, mut request: Bytes) {
+        let Some((incarnation, transport)) = request.try_get_u64().ok().zip(self.transport.get()) else {
             return;
         };
         let head = [MEMBERS_RESPONSE, self.is_restored.into()];
-        let members = members_json(&reported_members(node.cluster(), node.progress()));
+        let members = members_json(&reported_members(&self.local.cluster, &self.local.progress));
         transport.send_note(to, [&head[..], &incarnation.to_be_bytes(), &members].concat().into());
     }
 
     /// Takes a [`MEMBERS_RESPONSE`]. The transport has checked the cluster ID.
-    pub(crate) fn receive(&self, node: &Node, from: MemberId, mut response: Bytes) {
+    pub(crate) fn receive(&self, from: MemberId, mut response: Bytes) {
         let (Ok(is_restored), Ok(incarnation)) = (response.try_get_u8(), response.try_get_u64()) else {
             return;
         };
@@ -76,7 +80,7 @@ impl Gate {
             && let Ok(members) = members_from_json(&response)
         {
             let reported = ExistingCluster {
-                cluster_id: node.cluster_id(),
+                cluster_id: self.local.cluster_id,
                 members,
                 is_restored: is_restored != 0,
             };
@@ -105,20 +109,20 @@ impl Gate {
         None
     }
 
-    pub(crate) fn open(&self, node: &Node) {
+    pub(crate) fn open(&self) {
         let mut held = self.held.lock();
         for message in held.drain(..) {
-            node.raft().send(RaftCommand::Input(Input::FromPeer(Box::new(message))));
+            self.raft.send(RaftCommand::Input(Input::FromPeer(Box::new(message))));
         }
         self.is_closed.store(false, Ordering::Release);
     }
 
-    /// See [`lifecycle::Action::Contact`]. A round that settles nothing ends with a pause.
-    pub(crate) async fn contact(&self, node: &Node, mut contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
-        let mut others = node.cluster().members();
-        others.retain(|member| member.id() != node.member_id());
+    /// See [`lifecycle::Action::Contact`].
+    pub(crate) async fn contact(&self, contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
+        let mut others = self.local.cluster.members();
+        others.retain(|member| member.id() != self.local.member_id);
         let request = Bytes::from([&[MEMBERS_REQUEST], &self.incarnation.to_be_bytes()[..]].concat());
-        if let Some(transport) = node.transport() {
+        if let Some(transport) = self.transport.get() {
             others
                 .iter()
                 .for_each(|member| _ = transport.send_note(member.id(), request.clone()));
@@ -128,34 +132,26 @@ impl Gate {
             .flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
         // A stale name can lead to another member, even to this one, which must not confirm itself.
         let ask = async |(id, url): (_, String)| {
-            let expected = Some((node.cluster_id(), id));
-            (id, node.peers().members_of(&url, expected, CALL_TIMEOUT).await)
+            let expected = Some((self.local.cluster_id, id));
+            (id, self.peers.members_of(&url, expected, ContactRound::CALL_TIMEOUT).await)
         };
         let mut responses: FuturesUnordered<_> = urls.map(ask).collect();
-        let mut settles = |id, cluster: &ExistingCluster| contact.hear(id, cluster).is_err() || contact.is_confirmed();
-        let mut reports = Vec::new();
-        let mut is_settled = false;
-        loop {
-            let timeout = if is_settled { OBJECTION_TIMEOUT } else { CALL_TIMEOUT };
-            let Ok(Some((id, response))) = tokio::time::timeout(timeout, responses.next()).await else {
-                break;
-            };
-            if let Ok(cluster) = response.map(ExistingCluster::from) {
-                is_settled |= settles(id, &cluster);
-                reports.push((id, cluster));
+        let mut round = ContactRound::new(contact);
+        while let Ok(Some((id, response))) = timeout(round.response_timeout(), responses.next()).await {
+            if let Ok(cluster) = response {
+                round.hear(id, cluster.into());
             }
         }
-        if !is_settled && !self.reported.lock().is_empty() {
-            tokio::time::sleep(OBJECTION_TIMEOUT).await;
+        let has_notes = !self.reported.lock().is_empty();
+        if let Some(delay) = round.delay_before_notes(has_notes) {
+            sleep(delay).await;
         }
-        for (id, cluster) in std::mem::take(&mut *self.reported.lock()) {
-            is_settled |= settles(id, &cluster);
-            reports.push((id, cluster));
+        let notes = std::mem::take(&mut *self.reported.lock());
+        notes.into_iter().for_each(|(id, cluster)| round.hear(id, cluster));
+        if let Some(pause) = round.pause() {
+            sleep(pause.fixed).await;
+            let _ = timeout(pause.unless_message, self.arrived.notified()).await;
         }
-        if !is_settled {
-            tokio::time::sleep(MIN_INTERVAL).await;
-            let _ = tokio::time::timeout(POLL_INTERVAL, self.arrived.notified()).await;
-        }
-        reports
+        round.into_reports()
     }
 }

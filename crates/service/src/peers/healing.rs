@@ -58,7 +58,7 @@ pub(crate) struct Healing {
     admits: bool,
     /// `--auto-join-insecure`
     admits_without_tls: bool,
-    /// See `machine::bootstrap::Opened::is_restored`.
+    /// See `lifecycle::Opened::is_restored`.
     pub is_restored: bool,
     loans: Arc<Semaphore>,
     loan: Arc<Mutex<Option<Loan>>>,
@@ -72,7 +72,7 @@ fn text(status: Status) -> String {
 
 impl Healing {
     pub(crate) fn new(node: Arc<Node>, config: &Config, files: RepairFiles, is_restored: bool) -> Healing {
-        let is_rebuilt = node.backend().rebuilt_checksums().is_some() && node.store().revision() > 1;
+        let is_rebuilt = node.backend.rebuilt_checksums().is_some() && node.store.revision() > 1;
         Healing {
             lacks_marker: is_rebuilt && files.is_verified(),
             node,
@@ -90,9 +90,7 @@ impl Healing {
     }
 
     pub(crate) fn serves(&self, path: &str) -> bool {
-        // A 404 would make a quarantined member pass for a working one that offers no copy.
-        let responds = || self.donates || self.node.notice_damage();
-        [REPAIR_PATH, IMAGE_PATH].contains(&path) && responds() || [JOIN_PATH, PROMOTE_PATH].contains(&path)
+        [REPAIR_PATH, IMAGE_PATH].contains(&path) && self.donates || [JOIN_PATH, PROMOTE_PATH].contains(&path)
     }
 
     pub(crate) async fn handle(&self, request: Request<Body>) -> Response<Body> {
@@ -100,7 +98,7 @@ impl Healing {
         if head
             .headers
             .get(CLUSTER_ID)
-            .is_none_or(|id| *id != self.node.cluster_id().to_string())
+            .is_none_or(|id| *id != self.node.cluster_id.to_string())
         {
             return response::error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
         }
@@ -110,7 +108,6 @@ impl Healing {
         };
         let secret_hash = head.headers.get(SECRET).map(secret::hash);
         let result = match (head.method, head.uri.path()) {
-            (Method::GET, REPAIR_PATH) => self.check_working().await.map(|()| Bytes::new()),
             (Method::POST, REPAIR_PATH) => self.offer(body, secret_hash).await,
             (Method::POST, IMAGE_PATH) => self.read_part(body, secret_hash).await,
             (Method::POST, _) if !self.admits => Err("this member runs without --auto-join".to_owned()),
@@ -127,51 +124,51 @@ impl Healing {
     /// The body of `/members/status`.
     pub(crate) async fn status(&self) -> Bytes {
         let (node, files) = (&self.node, self.files.clone());
-        let read = tokio::time::timeout(node.limits().election, node.read_index());
-        let is_current = node.progress().leader() != 0 && read.await.is_ok_and(|read| read.is_ok());
+        let read = tokio::time::timeout(node.limits.election, node.reads.read_index());
+        let is_current = node.progress.leader() != 0 && read.await.is_ok_and(|read| read.is_ok());
         let is_verified = tokio::task::spawn_blocking(move || files.is_verified()).await.unwrap_or(false);
-        let members = lifecycle::reported_members(node.cluster(), node.progress());
+        let members = lifecycle::reported_members(&node.cluster, &node.progress);
         let json = members_json(&members);
         let status = lifecycle::Status {
             name: self.name.clone(),
-            is_quarantined: node.notice_damage(),
-            state: node.condition().name().to_owned(),
-            reason: node.reason(),
+            is_quarantined: node.damage.notice(),
+            state: node.condition.state().name().to_owned(),
+            reason: node.condition.reason(),
             token: Some(self.token_hash),
             empty_for: None,
-            member: Some(node.member_id()),
+            member: Some(node.member_id),
             cluster: Some(ExistingCluster {
-                cluster_id: node.cluster_id(),
+                cluster_id: node.cluster_id,
                 members,
                 is_restored: self.is_restored,
             }),
             is_current,
             offers_copy: self.donates,
             is_verified: is_verified && !self.lacks_marker,
-            database_bytes: node.backend().size(),
+            database_bytes: node.backend.size(),
         };
         status::encode_status(status, json)
     }
 
     pub(crate) fn member_id(&self) -> MemberId {
-        self.node.member_id()
+        self.node.member_id
     }
 
     /// What `/members` shows while this member may ask for its promotion, or for a copy.
     pub(crate) fn own_secret_hash(&self) -> Option<HeaderValue> {
-        let may_ask = self.node.cluster().is_local_learner() || self.node.condition().is_quarantined();
-        may_ask.then(|| self.node.peers().secret_hash())
+        let may_ask = self.node.cluster.is_local_learner() || self.node.condition.state().is_quarantined();
+        may_ask.then(|| self.node.peers.secret_hash())
     }
 
     /// Returns the member that the request names and the hash of its secret, if the caller is that member.
     async fn verify(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<(MemberId, HeaderValue), String> {
         let id = MemberId(MemberRequest::decode(body).map_err(|error| error.to_string())?.member);
-        let member = self.node.cluster().member(id).ok_or_else(|| format!("{id} is not a member"))?;
+        let member = self.node.cluster.member(id).ok_or_else(|| format!("{id} is not a member"))?;
         let secret_hash = secret_hash.ok_or_else(|| {
-            format!("the caller gives no proof that it is member {id}; if it runs an earlier release, upgrade it")
+            format!("the caller gives no proof that it is member {id}; if it runs a release before 0.4.0, upgrade it to 0.4.0 first")
         })?;
         for url in &member.peer_urls {
-            let shown = self.node.peers().waiting_header(url, SECRET_HASH, CALLBACK_TIMEOUT).await;
+            let shown = self.node.peers.waiting_header(url, SECRET_HASH, CALLBACK_TIMEOUT).await;
             if shown.is_some_and(|shown| secret_hash == shown) {
                 return Ok((id, secret_hash));
             }
@@ -183,10 +180,10 @@ impl Healing {
     }
 
     async fn check_working(&self) -> Result<(), String> {
-        if self.node.notice_damage() {
+        if self.node.damage.notice() {
             return Err("this member is quarantined".to_owned());
         }
-        self.node.read_index().await.map_err(text)
+        self.node.reads.read_index().await.map_err(text)
     }
 
     /// The other member takes no disk snapshot after its request, so the read index lets its WAL continue from the image.
@@ -197,17 +194,17 @@ impl Healing {
         self.check_working().await?;
         // The read index may have applied its removal.
         self.node
-            .cluster()
+            .cluster
             .member(receiver)
             .ok_or_else(|| format!("{receiver} is not a member"))?;
-        self.node.commit().await.map_err(text)?;
+        self.node.commits.commit().await.map_err(text)?;
         let node = self.node.clone();
-        let taken = self.node.read_cold(Client::Itself, move || Outgoing::take(node.backend()));
+        let taken = self.node.pools.read_cold(Client::Itself, move || Outgoing::take(&node.backend));
         let outgoing = taken.await.map_err(text)?.map_err(|error| error.to_string())?;
-        let image = DatabaseCopy::new(&self.node, outgoing.view(), Urgency::Hurried);
+        let image = DatabaseCopy::new(&self.node.copies, outgoing.view(), Urgency::Hurried);
         let context = Outgoing::context(image.prepare(Client::Itself).await.map_err(text)?);
         let mut offer = Offer {
-            token: self.node.ids().next(),
+            token: self.node.ids.next(),
             size: image.size(),
             ..Offer::default()
         };
@@ -267,11 +264,7 @@ impl Healing {
             return Err("the request lacks a name or a peer URL".to_owned());
         }
         if !request.has_checked_cluster {
-            return Err(
-                "the applicant runs an earlier release, which cannot check that this is its cluster; upgrade \
-                        it, or add it yourself (etcdctl member add or replace)"
-                    .to_owned(),
-            );
+            return Err("the applicant runs a release before 0.4.0; upgrade it to 0.4.0 first".to_owned());
         }
         // Only over TLS does the call below prove that the applicant has a member's certificate.
         let is_secure = |url: &String| compat::url::parse(url).is_ok_and(|url| url.is_secure());
@@ -280,8 +273,7 @@ impl Healing {
         }
         // Otherwise a process with a copy of a member's flags could remove that member.
         for url in request.peer_urls.iter().filter(|_| !request.is_trial) {
-            if node.peers().waiting_header(url, APPLICANT, CALLBACK_TIMEOUT).await.as_ref() != Some(&request.applicant)
-            {
+            if node.peers.waiting_header(url, APPLICANT, CALLBACK_TIMEOUT).await.as_ref() != Some(&request.applicant) {
                 return Err(format!("the leader does not reach this process at {url}"));
             }
         }
@@ -295,27 +287,31 @@ impl Healing {
             log::warn(message, &[field("member-id", id.to_string()), field("name", &applicant.name), urls]);
         };
         loop {
-            node.read_index().await.map_err(text)?;
-            let members = node.cluster().members();
-            match admissions.next(&applicant, &members, node.max_learners(), node.now())? {
+            node.reads.read_index().await.map_err(text)?;
+            let members = node.cluster.members();
+            match admissions.next(&applicant, &members, node.membership.max_learners(), node.now())? {
                 _ if request.is_trial => return Ok(Bytes::new()),
                 Admit::Done => return Ok(members_json(&members)),
                 Admit::Remove(former) => {
-                    node.remove_member(former)
+                    node.membership
+                        .remove(former)
                         .await
                         .map_err(|status| self.explain(status, &applicant))?;
                     admissions.removed(&applicant, node.now());
                     log("removed a member that has lost its data and asks to join again", former);
                 }
                 Admit::AddLearner => {
-                    let id = member::derive_member_id(&applicant.peer_urls, "", Some(node.ids().next()));
+                    let id = member::derive_member_id(&applicant.peer_urls, "", Some(node.ids.next()));
                     let learner = Member {
                         id: id.0,
                         peer_urls: applicant.peer_urls.clone(),
                         is_learner: true,
                         ..Member::default()
                     };
-                    node.add_member(learner).await.map_err(|status| self.explain(status, &applicant))?;
+                    node.membership
+                        .add(learner)
+                        .await
+                        .map_err(|status| self.explain(status, &applicant))?;
                     log("added a learner that asks to join", id);
                 }
             }
@@ -326,10 +322,12 @@ impl Healing {
     fn explain(&self, refusal: Status, applicant: &Member) -> String {
         let node = &self.node;
         let is_absent = |member: &&Member| {
-            member.id() != node.member_id() && member.name != applicant.name && node.active_since(member.id()).is_none()
+            member.id() != node.member_id
+                && member.name != applicant.name
+                && node.transport.active_since(member.id()).is_none()
         };
         let absent: Vec<String> = node
-            .cluster()
+            .cluster
             .members()
             .iter()
             .filter(is_absent)
@@ -346,7 +344,7 @@ impl Healing {
 
     async fn promote(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {
         let (id, _) = self.verify(body, secret_hash).await?;
-        self.node.promote_locally(id).await.map_err(text)?;
+        self.node.membership.promote_locally(id).await.map_err(text)?;
         log::info(
             "promoted a learner that has joined automatically",
             &[field("member-id", id.to_string())],

@@ -35,15 +35,15 @@ impl NodeMember {
 
 impl PeerMember for NodeMember {
     fn cluster_id(&self) -> ClusterId {
-        self.node.cluster_id()
+        self.node.cluster_id
     }
 
     fn members(&self) -> Vec<Member> {
-        reported_members(self.node.cluster(), self.node.progress())
+        reported_members(&self.node.cluster, &self.node.progress)
     }
 
     fn offered_version(&self) -> String {
-        self.node.cluster().offered_version().to_string()
+        self.node.cluster.offered_version().to_string()
     }
 
     fn versions(&self) -> Versions {
@@ -59,8 +59,8 @@ impl PeerMember for NodeMember {
         let caller = Caller::Gateway(metadata);
         Box::pin(async move {
             // The forwarding member has checked this too, but any client of the peer port can send this request.
-            let promoted = match node.require_root(&caller).await {
-                Ok(()) => node.promote_member(id, &caller, Instant::now()).await,
+            let promoted = match node.callers.require_root(&caller).await {
+                Ok(()) => node.membership.promote(id, &caller, Instant::now()).await,
                 Err(denied) => Err(denied),
             };
             match promoted {
@@ -80,24 +80,24 @@ impl PeerMember for NodeMember {
     fn downgrade_enabled(&self) -> BoxFuture<Result<bool, String>> {
         let node = self.node.clone();
         Box::pin(async move {
-            node.read_index().await.map_err(|status| status.message.into_owned())?;
-            Ok(node.cluster().downgrade().enabled)
+            node.reads.read_index().await.map_err(|status| status.message.into_owned())?;
+            Ok(node.cluster.downgrade().enabled)
         })
     }
 
     fn catch_up(&self) -> BoxFuture<bool> {
         let node = self.node.clone();
-        Box::pin(async move { node.catch_up().await })
+        Box::pin(async move { node.leases.catch_up().await })
     }
 
     fn catch_up_on(&self, leases: Vec<LeaseId>) -> BoxFuture<bool> {
         let node = self.node.clone();
-        Box::pin(async move { node.catch_up_on(leases).await })
+        Box::pin(async move { node.leases.catch_up_on(leases).await })
     }
 
     fn catch_up_with(&self, witness: Witness) -> BoxFuture<bool> {
         let node = self.node.clone();
-        Box::pin(async move { node.catch_up_with(witness).await })
+        Box::pin(async move { node.leases.catch_up_with(witness).await })
     }
 
     fn record_failed_start(&self, name: &str, peer_urls: &[String], reason: &str) -> bool {
@@ -108,30 +108,29 @@ impl PeerMember for NodeMember {
         };
         let members = self.members();
         let sender = members.iter().find(is_sender);
-        let record =
-            |member: &Member| self.node.recorder().events.add_failed_start(self.node.now(), member.id(), reason);
+        let record = |member: &Member| self.node.recorder.events.add_failed_start(self.node.now(), member.id(), reason);
         sender.map(record).is_some()
     }
 
     fn is_shadow(&self) -> bool {
-        self.node.cluster().is_shadow()
+        self.node.cluster.is_shadow()
     }
 
     fn max_learners(&self) -> usize {
-        self.node.max_learners()
+        self.node.membership.max_learners()
     }
 
     fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>> {
         let node = self.node.clone();
-        Box::pin(async move { node.renew_here(id).await })
+        Box::pin(async move { node.leases.renew_here(id).await })
     }
 
     fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
-        self.node.renew_at_once(id)
+        self.node.leases.renew_at_once(id)
     }
 
     fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
-        self.node.time_to_live_here(id, keys)
+        self.node.leases.time_to_live_here(id, keys)
     }
 
     fn hash_kv(&self, revision: i64) -> BoxFuture<Result<RemoteHash, String>> {
@@ -140,17 +139,17 @@ impl PeerMember for NodeMember {
             let task_node = node.clone();
             let scan = move || {
                 let node = task_node;
-                let hash = node.store().hash_kv(revision).map_err(|error| error.to_string())?;
+                let hash = node.store.hash_kv(revision).map_err(|error| error.to_string())?;
                 Ok(RemoteHash {
                     header: RemoteHeader {
-                        revision: node.store().revision(),
+                        revision: node.store.revision(),
                     },
                     hash: hash.hash,
                     compact_revision: hash.compact_revision,
                     hash_revision: hash.revision,
                 })
             };
-            let scanned = node.pools().scans.run(Client::Itself, scan).await;
+            let scanned = node.pools.scans.run(Client::Itself, scan).await;
             scanned.map_err(|status| status.message.into_owned())?
         })
     }

@@ -14,8 +14,8 @@ use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
 use super::succession::Succession;
-use crate::node::Node;
-use crate::peer_client::{LocalIdentity, PeerIdentity};
+use crate::node::{Departure, Local};
+use crate::peer_client::{LocalIdentity, PeerIdentity, Peers};
 
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd's message, which operators search for.
@@ -57,13 +57,15 @@ impl RemovalMonitor {
 pub(crate) async fn watch(
     succession: Arc<Succession>,
     monitor: Arc<RemovalMonitor>,
-    node: Arc<Node>,
+    local: Arc<Local>,
+    peers: Peers,
+    departure: Arc<Departure>,
     incarnation: u64,
 ) {
-    let suspects = || succession.observer(&node).suspects(&monitor.detector.lock());
+    let suspects = || succession.observer(&local).suspects(&monitor.detector.lock());
     let search = async {
         loop {
-            if let Some(successor) = succession.find(&node, suspects()).await {
+            if let Some(successor) = succession.find(&local, &peers, suspects()).await {
                 return successor;
             }
             // A membership change makes a suspect too, and sends no signal.
@@ -71,34 +73,34 @@ pub(crate) async fn watch(
         }
     };
     tokio::select! {
-        successor = search => succession.yield_to(&node, successor).await,
-        claimants = claimants(&monitor, &node, incarnation) => {
+        successor = search => succession.yield_to(&local, successor).await,
+        claimants = claimants(&monitor, &local, &peers, incarnation) => {
             // A forced member's claim can be accepted first. This member must stay down then too.
             let mut suspects = suspects();
             suspects.retain(|suspect| claimants.contains(&suspect.address));
-            match succession.find(&node, suspects).await {
-                Some(successor) => succession.yield_to(&node, successor).await,
-                None => log_removal(&node, &claimants),
+            match succession.find(&local, &peers, suspects).await {
+                Some(successor) => succession.yield_to(&local, successor).await,
+                None => log_removal(&local, &claimants),
             }
         }
     }
-    node.mark_removed();
+    departure.mark_removed();
 }
 
 /// Completes with the members that have removed this one.
-async fn claimants(monitor: &RemovalMonitor, node: &Arc<Node>, incarnation: u64) -> Vec<Address> {
-    let local = LocalIdentity {
-        cluster: node.cluster_id(),
-        id: node.member_id(),
+async fn claimants(monitor: &RemovalMonitor, local: &Local, peers: &Peers, incarnation: u64) -> Vec<Address> {
+    let identity = LocalIdentity {
+        cluster: local.cluster_id,
+        id: local.member_id,
         life: incarnation,
     };
     loop {
-        let members = node.cluster().members();
-        let step = monitor.detector.lock().step(node.now(), &members, node.progress().leader() != 0);
+        let members = local.cluster.members();
+        let step = monitor.detector.lock().step(local.now(), &members, local.progress.leader() != 0);
         match step {
             RemovalStep::Probe(probe) => {
-                let result = run_probe(node, local, &probe).await.unwrap_or(ProbeResult::Inconclusive);
-                monitor.detector.lock().probed(node.now(), &probe, result);
+                let result = run_probe(local, peers, identity, &probe).await.unwrap_or(ProbeResult::Inconclusive);
+                monitor.detector.lock().probed(local.now(), &probe, result);
             }
             RemovalStep::Wait(Some(time)) => tokio::time::sleep(time).await,
             RemovalStep::Wait(None) => monitor.changed.notified().await,
@@ -107,7 +109,7 @@ async fn claimants(monitor: &RemovalMonitor, node: &Arc<Node>, incarnation: u64)
     }
 }
 
-fn log_removal(node: &Node, claimants: &[Address]) {
+fn log_removal(local: &Local, claimants: &[Address]) {
     let by: Vec<String> = claimants.iter().map(|(id, url)| format!("{id} at {url}")).collect();
     let advice = "its data is unchanged: keep it until you are sure that the other members have all of it. To rejoin, \
                   move its data directory and the files in any --wal-dir aside, and add the member again, which \
@@ -116,22 +118,22 @@ fn log_removal(node: &Node, claimants: &[Address]) {
     log::error(
         REMOVED,
         &[
-            field("local-member-id", node.member_id().to_string()),
+            field("local-member-id", local.member_id.to_string()),
             field("removed-by", by.join(", ")),
             field("advice", advice),
         ],
     );
 }
 
-async fn run_probe(node: &Arc<Node>, local: LocalIdentity, probe: &Probe) -> Option<ProbeResult> {
+async fn run_probe(local: &Local, peers: &Peers, own: LocalIdentity, probe: &Probe) -> Option<ProbeResult> {
     let url = &probe.address.1;
     let holds = match probe.question {
         ProbeKind::Identity => {
-            let identity = node.peers().identify(url, local, PROBE_TIMEOUT).await.ok()?;
+            let identity = peers.identify(url, own, PROBE_TIMEOUT).await.ok()?;
             if probe.reception != Reception::Removed && identity.is_nameless() {
                 return None;
             }
-            log_responder(&node.cluster().members(), &probe.address, probe.reception, &identity);
+            log_responder(&local.cluster.members(), &probe.address, probe.reception, &identity);
             return Some(ProbeResult::Identity(if let PeerIdentity::Member(member) = identity {
                 Some(member.id())
             } else {
@@ -139,8 +141,8 @@ async fn run_probe(node: &Arc<Node>, local: LocalIdentity, probe: &Probe) -> Opt
             }));
         }
         // This endpoint does a linearizable read.
-        ProbeKind::Serves => node.peers().downgrade_enabled(url, PROBE_TIMEOUT).await.is_ok(),
-        ProbeKind::HasAllData => has_all_data(node, url).await?,
+        ProbeKind::Serves => peers.downgrade_enabled(url, PROBE_TIMEOUT).await.is_ok(),
+        ProbeKind::HasAllData => has_all_data(local, peers, url).await?,
     };
     Some(if holds { ProbeResult::Yes } else { ProbeResult::No })
 }
@@ -174,11 +176,11 @@ fn log_responder(members: &[Member], (id, url): &Address, reception: Reception, 
 
 /// Whether the member at `url` has the same KV hash up to this member's current revision; `None` if that cannot be
 /// determined now.
-async fn has_all_data(node: &Arc<Node>, url: &str) -> Option<bool> {
-    let hashing = node.clone();
-    let local = tokio::task::spawn_blocking(move || hashing.store().hash_kv(0)).await.ok()?.ok()?;
-    match node.peers().hash_kv(url, node.cluster_id(), local.revision, PROBE_TIMEOUT).await {
-        Ok(remote) => Some((remote.hash, remote.compact_revision) == (local.hash, local.compact_revision)),
+async fn has_all_data(local: &Local, peers: &Peers, url: &str) -> Option<bool> {
+    let store = local.store.clone();
+    let own = tokio::task::spawn_blocking(move || store.hash_kv(0)).await.ok()?.ok()?;
+    match peers.hash_kv(url, local.cluster_id, own.revision, PROBE_TIMEOUT).await {
+        Ok(remote) => Some((remote.hash, remote.compact_revision) == (own.hash, own.compact_revision)),
         // For that member, the revision is in the future or compacted.
         Err(CallError::Answer(_)) => Some(false),
         Err(_) => None,

@@ -10,7 +10,8 @@ use lifecycle::{Address, Lineage, LineageFiles, Observer, Suspect};
 use telemetry::log::{self, error_field, field};
 
 use super::removal::{PROBE_TIMEOUT, REMOVED};
-use crate::node::Node;
+use crate::node::Local;
+use crate::peer_client::Peers;
 
 /// A stalled disk must not keep an old member serving.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,20 +54,20 @@ impl Succession {
         self.is_superseded.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn observer(&self, node: &Node) -> Observer<'_> {
+    pub(crate) fn observer(&self, local: &Local) -> Observer<'_> {
         Observer {
-            cluster: node.cluster_id(),
-            member: node.member_id(),
-            members: node.cluster().members(),
+            cluster: local.cluster_id,
+            member: local.member_id,
+            members: local.cluster.members(),
             lineage: self.lineage.as_ref(),
         }
     }
 
     /// The address of the first suspect that proves to be a successor.
-    pub(crate) async fn find(&self, node: &Node, suspects: Vec<Suspect>) -> Option<Address> {
+    pub(crate) async fn find(&self, local: &Local, peers: &Peers, suspects: Vec<Suspect>) -> Option<Address> {
         let mut probes = FuturesUnordered::new();
         for suspect in suspects {
-            probes.push(self.probe(node, suspect));
+            probes.push(self.probe(local, peers, suspect));
         }
         loop {
             if let Some(address) = probes.next().await? {
@@ -75,20 +76,20 @@ impl Succession {
         }
     }
 
-    async fn probe(&self, node: &Node, suspect: Suspect) -> Option<Address> {
-        let (peers, url) = (node.peers(), &suspect.address.1);
+    async fn probe(&self, local: &Local, peers: &Peers, suspect: Suspect) -> Option<Address> {
+        let url = &suspect.address.1;
         let (status, lineage) = tokio::join!(peers.status(url, PROBE_TIMEOUT), peers.lineage(url, PROBE_TIMEOUT));
-        let is_successor = self.observer(node).is_succeeded_by(&suspect, &status?, lineage.as_ref());
+        let is_successor = self.observer(local).is_succeeded_by(&suspect, &status?, lineage.as_ref());
         is_successor.then_some(suspect.address)
     }
 
     /// Logs and records why this member stops.
-    pub(crate) async fn yield_to(&self, node: &Node, successor: Address) {
+    pub(crate) async fn yield_to(&self, local: &Local, successor: Address) {
         self.is_superseded.store(true, Ordering::Relaxed);
         log::error(
             REMOVED,
             &[
-                field("local-member-id", node.member_id().to_string()),
+                field("local-member-id", local.member_id.to_string()),
                 field("removed-by", format!("{} at {}", successor.0, successor.1)),
                 field(
                     "reason",
@@ -97,7 +98,7 @@ impl Succession {
                 field("advice", self.files.advice()),
             ],
         );
-        let (files, term) = (self.files.clone(), node.progress().term().max(self.first_term));
+        let (files, term) = (self.files.clone(), local.progress.term().max(self.first_term));
         let recording = tokio::task::spawn_blocking(move || {
             if let Err(error) = files.record_superseded(&successor, term) {
                 let message = "failed to record that this member must stay down; disable its service";

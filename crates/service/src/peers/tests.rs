@@ -406,7 +406,7 @@ async fn connections_use_the_configured_local_address() {
 
 /// Serves as member 7 of etcd or an earlier release, with these statuses and otherwise 404. If it `changes_cluster`,
 /// each response has another cluster ID.
-async fn serve_without_status(statuses: [(&'static str, u16); 3], changes_cluster: bool) -> String {
+async fn serve_without_status(statuses: [(&'static str, u16); 2], changes_cluster: bool) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let members = super::endpoints::members_json(&[Member {
@@ -440,22 +440,17 @@ async fn serve_without_status(statuses: [(&'static str, u16); 3], changes_cluste
 
 #[tokio::test]
 async fn an_inferred_status_claims_only_what_the_peer_has_proved() {
-    let infer = async |repair: u16, downgrade: u16, raft: u16, changes_cluster: bool| {
-        let statuses = [("/members/repair", repair), ("/downgrade/enabled", downgrade), ("/raft", raft)];
+    let infer = async |downgrade: u16, raft: u16, changes_cluster: bool| {
+        let statuses = [("/downgrade/enabled", downgrade), ("/raft", raft)];
         let url = serve_without_status(statuses, changes_cluster).await;
         peers().status(&url, TIMEOUT).await
     };
-    for (peer, repair, downgrade, is_current, offers_copy) in [
-        ("etcd", 404, 200, true, false),
-        ("etcd without a quorum", 404, 500, false, false),
-        ("an earlier release", 200, 200, true, true),
-        ("an earlier release in quarantine", 409, 200, false, false),
-    ] {
-        let status = infer(repair, downgrade, 204, false).await.expect(peer);
-        assert_eq!((status.is_current, status.offers_copy), (is_current, offers_copy), "{peer}");
+    for (peer, downgrade, is_current) in [("etcd", 200, true), ("etcd without a quorum", 500, false)] {
+        let status = infer(downgrade, 204, false).await.expect(peer);
+        assert_eq!((status.is_current, status.offers_copy), (is_current, false), "{peer}");
         assert_eq!((status.member, status.is_verified), (Some(MemberId(7)), false), "{peer}");
     }
-    let other_member = infer(404, 200, 403, false).await.unwrap();
+    let other_member = infer(200, 403, false).await.unwrap();
     assert_eq!(other_member.member, None);
-    assert!(infer(404, 200, 204, true).await.is_none(), "two clusters respond at the URL");
+    assert!(infer(200, 204, true).await.is_none(), "two clusters respond at the URL");
 }

@@ -40,9 +40,17 @@ pub(crate) enum CommitCommand {
     /// Enough is pending to commit before the interval ends.
     Full,
     Commit(oneshot::Sender<()>),
-    Defragment(oneshot::Sender<()>),
+    Defragment(oneshot::Sender<Defragmented>),
     Snapshot(DiskSnapshot),
     /// Sends the database to a member that needs entries that the Raft log no longer has.
     SendSnapshot(Box<Message>),
     Close(Sender<()>),
+}
+
+/// How a manual defragmentation has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Defragmented {
+    Fully,
+    /// Readers kept it from reclaiming much space.
+    HeldByReaders,
 }

@@ -1,5 +1,6 @@
 //! The queues between the handlers and the member's threads. This module depends on neither.
 
+mod cold;
 mod combiner;
 #[cfg(test)]
 mod combiner_tests;
@@ -24,17 +25,21 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use member::ApplyCommand;
 
 pub(crate) use combiner::{Batch, Combiner, Machine, Tick};
-pub(crate) use commands::LogCommand;
 pub(crate) use commands::{CommitCommand, RaftCommand};
+pub(crate) use commands::{Defragmented, LogCommand};
 pub(crate) use pool::{Client, Pool, Pools};
 pub(crate) use wakeups::deliver_wakeups;
 pub(crate) use wakeups::{Waiter, Wakeups};
 
+pub(crate) type RaftQueue = Combiner<RaftCommand>;
+pub(crate) type LogQueue = Combiner<LogCommand>;
+pub(crate) type ApplyQueue = Combiner<ApplyCommand>;
+
 /// One queue for each of the member's threads. They are created first, because both the node and the threads need them.
 pub(crate) struct Queues {
-    pub(crate) raft: Arc<Combiner<RaftCommand>>,
-    pub(crate) log: Arc<Combiner<LogCommand>>,
-    pub(crate) apply: Arc<Combiner<ApplyCommand>>,
+    pub(crate) raft: Arc<RaftQueue>,
+    pub(crate) log: Arc<LogQueue>,
+    pub(crate) apply: Arc<ApplyQueue>,
     pub(crate) commit: (Sender<CommitCommand>, Receiver<CommitCommand>),
 }
 

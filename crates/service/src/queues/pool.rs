@@ -12,6 +12,7 @@ use api::{Error, Status};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
+use super::cold::ColdPools;
 use super::spawn;
 
 /// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
@@ -180,7 +181,6 @@ impl Pool {
 }
 
 /// The pools for work that would block all connections of a connection thread.
-#[derive(Clone)]
 pub(crate) struct Pools {
     /// Reads that visit many keys or return many bytes, one chunk per task.
     pub reads: Pool,
@@ -190,12 +190,15 @@ pub(crate) struct Pools {
     pub scans: Pool,
     /// bcrypt, which is slow by design.
     pub passwords: Pool,
+    /// For reads that wait for the disk.
+    pub cold: ColdPools,
 }
 
 impl Pools {
     pub(crate) fn start() -> Pools {
         let cores = host::workers();
         Pools {
+            cold: ColdPools::start(),
             reads: Pool::start("read", cores.max(2), true),
             exports: Pool::start("export", cores.div_ceil(2).max(2), true),
             scans: Pool::start("scan", 1, true),

@@ -11,7 +11,7 @@ use prost::Message;
 use telemetry::log::{self, error_field, field};
 use telemetry::metrics::{CachedSeries, Histogram, Metrics};
 
-use crate::node::Node;
+use crate::node::Local;
 use crate::report::changes;
 
 /// Reports each applied request to the metrics, the log and the audit log.
@@ -27,12 +27,12 @@ pub(crate) struct ApplyReporter {
 }
 
 impl ApplyReporter {
-    pub(crate) fn new(node: &Node) -> ApplyReporter {
+    pub(crate) fn new(local: &Local, audit: Option<Arc<Audit>>) -> ApplyReporter {
         ApplyReporter {
-            metrics: node.metrics().clone(),
-            warning_threshold: node.limits().warning_apply,
-            audit: node.audit().cloned(),
-            ids: node.state().ids.clone(),
+            metrics: local.metrics.clone(),
+            warning_threshold: local.limits.warning_apply,
+            audit,
+            ids: local.ids.clone(),
             last: Instant::now(),
             took: Default::default(),
         }

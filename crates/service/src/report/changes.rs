@@ -7,13 +7,13 @@ use member::{ApplyEvent, Member, Version};
 use prost::Message;
 use telemetry::log::{self, Field, error_field, field};
 
-use crate::node::Node;
+use crate::node::Local;
 
 /// Logs a change that the applier reports.
-pub(crate) fn log_applied(node: &Node, fact: &ApplyEvent) {
+pub(crate) fn log_applied(local: &Local, fact: &ApplyEvent) {
     match fact {
         ApplyEvent::Added(member) => log_with_ids(
-            node,
+            local,
             "added member",
             vec![
                 field("added-peer-id", member.id().to_string()),
@@ -22,10 +22,10 @@ pub(crate) fn log_applied(node: &Node, fact: &ApplyEvent) {
             ],
         ),
         ApplyEvent::Promoted(id) => {
-            log_with_ids(node, "promote member", vec![field("promoted-member-id", id.to_string())])
+            log_with_ids(local, "promote member", vec![field("promoted-member-id", id.to_string())])
         }
         ApplyEvent::Removed(member) => log_with_ids(
-            node,
+            local,
             "removed member",
             vec![
                 field("removed-remote-peer-id", member.id().to_string()),
@@ -34,7 +34,7 @@ pub(crate) fn log_applied(node: &Node, fact: &ApplyEvent) {
             ],
         ),
         ApplyEvent::Updated(member) => log_with_ids(
-            node,
+            local,
             "updated member",
             vec![
                 field("updated-remote-peer-id", member.id().to_string()),
@@ -47,20 +47,20 @@ pub(crate) fn log_applied(node: &Node, fact: &ApplyEvent) {
             &[field("shouldApplyV3", true), error_field(error)],
         ),
         ApplyEvent::Version(None, version) => log_with_ids(
-            node,
+            local,
             "set initial cluster version",
             vec![field("cluster-version", major_minor(*version))],
         ),
         ApplyEvent::Version(Some(before), version) => log_with_ids(
-            node,
+            local,
             "updated cluster version",
             vec![field("from", major_minor(*before)), field("to", major_minor(*version))],
         ),
         ApplyEvent::Full => log::warn(
             "message exceeded backend quota; raising alarm",
             &[
-                field("quota-size-bytes", node.quota().bytes()),
-                field("quota-size", sizes::text(node.quota().bytes())),
+                field("quota-size-bytes", local.quota.bytes()),
+                field("quota-size", sizes::text(local.quota.bytes())),
                 error_field(&"etcdserver: no space"),
             ],
         ),
@@ -141,10 +141,10 @@ pub(crate) fn log_auth_change(entry: &[u8]) {
 }
 
 /// Logs the members that were loaded from the database or from a leader's snapshot.
-pub(crate) fn log_recovered_members(node: &Node, members: &[Member]) {
+pub(crate) fn log_recovered_members(local: &Local, members: &[Member]) {
     for member in members {
         log_with_ids(
-            node,
+            local,
             "recovered/added member from store",
             vec![
                 field("recovered-remote-peer-id", member.id().to_string()),
@@ -156,24 +156,24 @@ pub(crate) fn log_recovered_members(node: &Node, members: &[Member]) {
 }
 
 /// Logs that this member's name and client URLs are applied, after which it serves clients.
-pub(crate) fn log_published(node: &Node) {
-    let local = node.cluster().member(node.member_id()).unwrap_or_default();
-    let attributes = format!("{{Name:{} ClientURLs:[{}]}}", local.name, local.client_urls.join(" "));
+pub(crate) fn log_published(local: &Local) {
+    let member = local.cluster.member(local.member_id).unwrap_or_default();
+    let attributes = format!("{{Name:{} ClientURLs:[{}]}}", member.name, member.client_urls.join(" "));
     log::info(
         "published local member to cluster through raft",
         &[
-            field("local-member-id", node.member_id().to_string()),
+            field("local-member-id", local.member_id.to_string()),
             field("local-member-attributes", attributes),
-            field("cluster-id", node.cluster_id().to_string()),
-            field("publish-timeout", node.limits().request_timeout),
+            field("cluster-id", local.cluster_id.to_string()),
+            field("publish-timeout", local.limits.request_timeout),
         ],
     );
 }
 
-fn log_with_ids(node: &Node, message: &str, fields: Vec<Field<'_>>) {
+fn log_with_ids(local: &Local, message: &str, fields: Vec<Field<'_>>) {
     let mut all = vec![
-        field("cluster-id", node.cluster_id().to_string()),
-        field("local-member-id", node.member_id().to_string()),
+        field("cluster-id", local.cluster_id.to_string()),
+        field("local-member-id", local.member_id.to_string()),
     ];
     all.extend(fields);
     log::info(message, &all);

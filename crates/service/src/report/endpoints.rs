@@ -10,7 +10,7 @@ use lifecycle::Health;
 use member::Cause;
 use tokio::sync::oneshot;
 
-use crate::node::{Node, storage_version, unfit_error};
+use crate::node::{Node, unfit_error};
 use crate::queues::RaftCommand;
 
 /// Implements the gateway's `Pages` on a running [`Node`].
@@ -26,8 +26,8 @@ impl MemberEndpoints {
     /// kubeadm's startup probe is `/readyz`, and the kubelet kills a member that never passes it, although that member
     /// votes. So a quarantine in which every read is verified counts only once the probe has had its turns.
     fn unhealthy_cause(node: &Node) -> Option<Cause> {
-        let is_starting = node.condition().health == Health::Quarantined && node.has_just_started();
-        if is_starting { None } else { node.unhealthy_cause() }
+        let is_starting = node.condition.state().health == Health::Quarantined && node.condition.has_just_started();
+        if is_starting { None } else { node.redirects.unhealthy_cause() }
     }
 }
 
@@ -37,25 +37,25 @@ impl StatusSource for MemberEndpoints {
     }
 
     fn diagnostics(&self) -> Option<Vec<u8>> {
-        let mut report = self.node.report();
+        let mut report = self.node.diagnostics.report();
         recorder::redact(&mut report);
         Some(serde_json::to_vec(&report).expect("a report has only strings and integers"))
     }
 
     fn versions(&self) -> Versions {
-        let storage = storage_version(&self.node);
+        let storage = self.node.storage_version();
         Versions {
-            cluster: self.node.cluster().version().map(|version| version.to_string()),
+            cluster: self.node.cluster.version().map(|version| version.to_string()),
             storage: (!storage.is_empty()).then_some(storage),
         }
     }
 
     fn has_leader(&self) -> bool {
-        self.node.progress().expects_leader()
+        self.node.progress.expects_leader()
     }
 
     fn is_learner(&self) -> bool {
-        self.node.cluster().is_local_learner()
+        self.node.cluster.is_local_learner()
     }
 
     fn unfitness(&self) -> Option<String> {
@@ -64,12 +64,12 @@ impl StatusSource for MemberEndpoints {
     }
 
     fn auth_enabled(&self) -> bool {
-        self.node.auth().is_enabled()
+        self.node.auth.is_enabled()
     }
 
     fn alarms(&self) -> Vec<Alarm> {
         self.node
-            .alarms()
+            .alarms
             .list(AlarmType::None)
             .into_iter()
             .map(|alarm| Alarm {
@@ -83,7 +83,7 @@ impl StatusSource for MemberEndpoints {
         let node = self.node.clone();
         Box::pin(async move {
             if !serializable {
-                if let Some(age) = node.committer().stalled_for() {
+                if let Some(age) = node.commits.stalled_for() {
                     return Err(format!(
                         "database disk is stalled: a write has been pending for {} s",
                         age.as_secs()
@@ -93,17 +93,20 @@ impl StatusSource for MemberEndpoints {
                     return Err(unfit_error(cause).message.into_owned());
                 }
                 let reason = |status: Status| status.message.into_owned();
-                node.probe_wal().await.map_err(reason)?;
-                node.read_index().await.map_err(reason)?;
+                crate::node::probe_wal(&node.log, node.limits.request_timeout)
+                    .await
+                    .map_err(reason)?;
+                node.reads.read_index().await.map_err(reason)?;
             }
             let request = RangeRequest {
                 key: Bytes::from_static(b"health"),
                 limit: 1,
                 ..RangeRequest::default()
             };
-            let store = node.store().clone();
+            let store = node.store.clone();
             let read = move || store.range(&request).map(drop).map_err(|error| error.to_string());
-            node.read_short(crate::queues::Client::Itself, read)
+            node.pools
+                .read_short(crate::queues::Client::Itself, read)
                 .await
                 .map_err(|status| status.message.into_owned())?
         })
@@ -111,7 +114,7 @@ impl StatusSource for MemberEndpoints {
 
     fn raft_status(&self) -> BoxFuture<String> {
         let (sender, receiver) = oneshot::channel();
-        self.node.raft().send(RaftCommand::StatusJson(sender));
+        self.node.raft.send(RaftCommand::StatusJson(sender));
         // The member is stopping.
         Box::pin(async move { receiver.await.unwrap_or_else(|_| "null".to_owned()) })
     }

@@ -44,7 +44,7 @@ impl Process {
             Action::Start(_) | Action::Stop(_) | Action::Exit(_) => unreachable!("the driver carries out {action:?}"),
             Action::Contact(contact) => {
                 let member = self.running();
-                Event::Reported(member.gate.contact(&member.node, contact).await)
+                Event::Reported(member.gate.contact(contact).await)
             }
             Action::Confirm => Event::Done(Ok(self.running().confirm()?)),
             Action::Observe(after) => Event::Observed(self.observe(after).await),
@@ -60,10 +60,10 @@ impl Process {
                 let node = &self.running().node;
                 let asked = self.post(
                     &url,
-                    node.cluster_id(),
+                    node.cluster_id,
                     PROMOTE_PATH,
-                    about(node.member_id()),
-                    node.limits().request_timeout,
+                    about(node.member_id),
+                    node.limits.request_timeout,
                 );
                 Event::Done(asked.await.map(drop))
             }
@@ -77,7 +77,7 @@ impl Process {
             }
             Action::Fetch(part) => Event::Fetched(self.fetch(part).await),
             Action::Checkpoint => Event::Done(self.running().checkpoint().await),
-            Action::EndQuarantine => Event::Done(self.running().node.end_database_quarantine()),
+            Action::EndQuarantine => Event::Done(self.running().node.damage.end_database_quarantine()),
             Action::Store(task) => self.with_storage(|storage| storage.run(task, unix_time())).await,
         })
     }
@@ -97,28 +97,28 @@ impl Process {
 
     async fn observe(&self, after: Duration) -> Observation {
         let node = &self.running().node;
-        let mut state = node.watch_quarantine();
+        let mut state = node.condition.watch_quarantine();
         let _ = tokio::time::timeout(after, state.changed()).await;
-        node.notice_damage();
+        node.damage.notice();
         let found = state.borrow().clone();
         let quarantine = match found {
             Some(found) => {
                 let mut local = self.with_storage(|storage| storage.inspect(unix_time())).await;
-                local.is_disproved = node.backend().is_damage_disproved();
+                local.is_disproved = node.backend.is_damage_disproved();
                 Some((found, local))
             }
             None => None,
         };
-        let progress = node.progress();
+        let progress = &node.progress;
         Observation {
-            cluster: node.cluster_id(),
-            member: node.member_id(),
-            members: node.cluster().members(),
+            cluster: node.cluster_id,
+            member: node.member_id,
+            members: node.cluster.members(),
             leader: MemberId(progress.leader()),
             is_current: progress
                 .condition
                 .current_at()
-                .is_some_and(|at| node.now() < at + 2 * node.limits().election),
+                .is_some_and(|at| node.now() < at + 2 * node.limits.election),
             is_fit: progress.condition.verdict() == Verdict::Fit,
             snapshot_index: progress.snapshots.recorded(),
             quarantine,

@@ -13,7 +13,7 @@ use world::{DynDisk, OsClock};
 use super::RunError;
 use super::open::{Opened, succession_files, unix_time};
 use crate::auth::AuthConfig;
-use crate::node::Node;
+use crate::node::{Local, Node};
 use crate::peer_client::Peers;
 use crate::peers::first_contact::Gate;
 use crate::peers::healing::Healing;
@@ -67,15 +67,15 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     if succession.lineage.as_ref().is_some_and(|lineage| lineage.is_forced()) {
         machines.replicator.distrust_strangers();
     }
-    node.metrics().unclean_start.set(i64::from(is_unclean));
+    node.metrics.unclean_start.set(i64::from(is_unclean));
     node.record_event(recorder::EventKind::Started, if is_unclean { "unclean-stop" } else { "" });
-    report::register(node.metrics(), &node, &config.feature_gates);
-    report::fitness::register(node.metrics(), config);
+    report::register(&node.metrics, &node, &config.feature_gates);
+    report::fitness::register(&node.metrics, config);
     report_damage(&node, &files, quarantine)?;
-    changes::log_recovered_members(&node, &node.cluster().members());
+    changes::log_recovered_members(&node, &node.cluster.members());
     let settings = settings(config, disk);
-    let incarnation = node.ids().next();
-    let gate = Arc::new(Gate::new(is_restored, incarnation));
+    let incarnation = node.ids.next();
+    let gate = Arc::new(Gate::new(&node, is_restored, incarnation));
     if contact.is_some() {
         gate.close();
     }
@@ -90,8 +90,8 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     };
     let transport = PeerTransport::start(host, config, incarnation);
     let transport = transport.map_err(|error| RunError::Peers(error.to_string()))?;
-    let known = initial_peers.into_iter().chain(node.cluster().members());
-    for member in known.filter(|member| member.id() != node.member_id()) {
+    let known = initial_peers.into_iter().chain(node.cluster.members());
+    for member in known.filter(|member| member.id() != node.member_id) {
         let added = transport.raft().add_peer(member.id(), &member.peer_urls);
         added.map_err(|error| RunError::Peers(error.to_string()))?;
     }
@@ -114,25 +114,25 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
 }
 
 fn report_damage(node: &Node, files: &RepairFiles, quarantine: Option<Quarantine>) -> std::io::Result<()> {
-    if let Some(reason) = node.backend().rebuilt_checksums().filter(|_| node.store().revision() > 1) {
+    if let Some(reason) = node.backend.rebuilt_checksums().filter(|_| node.store.revision() > 1) {
         log::info(
             "computed the checksums from the database",
             &[field("checksum-file", reason.to_string())],
         );
     }
-    if node.backend().is_unscanned() {
+    if node.backend.is_unscanned() {
         log::info(
             "restored the key index from the checksum file; verifying the database in the background",
             &[],
         );
     }
     for evidence in Evidence::ALL {
-        node.metrics().quarantined.with(&[evidence.name()]);
+        node.metrics.quarantined.with(&[evidence.name()]);
     }
     let last_repair = files.last_repair(unix_time())?.unwrap_or_default();
-    node.metrics().last_repair_timestamp_seconds.set(last_repair.as_secs() as i64);
+    node.metrics.last_repair_timestamp_seconds.set(last_repair.as_secs() as i64);
     if let Some(quarantine) = quarantine {
-        node.quarantine(quarantine);
+        node.damage.quarantine(quarantine);
     }
     Ok(())
 }
@@ -180,7 +180,7 @@ fn build_node(
         unfinished_compaction: opened.unfinished_compaction,
     };
     let audit = open_audit_log(config, state.member_id).map_err(std::io::Error::other)?;
-    let node = Node::new(state, config, auth_config, clock, peers, queues, audit);
+    let node = Node::new(Local::new(state, config, clock), config, auth_config, peers, queues, audit);
     Ok((Arc::new(node), machines))
 }
 

@@ -220,10 +220,10 @@ impl<'a> Driver<'a> {
         match (std::mem::take(&mut self.has_served), end) {
             (true, End::Removed) => member.drain_after_removal().await,
             // Clients are still served during the transfer.
-            (true, _) => member.node.retire().await,
+            (true, _) => member.node.leadership.retire().await,
             (false, _) => {}
         }
-        member.node.begin_leaving();
+        member.node.departure.begin_leaving();
         if !is_final {
             self.listen_without_member()?;
         }
@@ -272,9 +272,9 @@ fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<S
     let (phase, config) = (lifecycle.phase(), &process.prepared.config);
     let mut heals = matches!(phase, Phase::Joining | Phase::Repairing);
     if let Some(RunningMember { node, .. }) = &process.member {
-        node.progress().snapshots.hold(lifecycle.holds_snapshots());
-        node.set_phase(phase, lifecycle.reason());
-        heals |= node.condition().is_quarantined();
+        node.progress.snapshots.hold(lifecycle.holds_snapshots());
+        node.condition.set_phase(phase, lifecycle.reason());
+        heals |= node.condition.state().is_quarantined();
     }
     // The start and the catching up that follow are part of it.
     is_healing.fetch_or(heals, Ordering::Relaxed);

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use telemetry::log::{self, error_field};
 
 use crate::auth::Caller;
-use crate::node::{Node, encode};
+use crate::node::{Callers, Local, Proposer, encode};
 
 const ROOT: &str = "root";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -103,11 +103,11 @@ impl InitialAuth {
     }
 
     /// Returns once authentication is on. The member must have caught up.
-    pub(crate) async fn enforce(&self, node: &Node) {
-        while !node.auth().is_enabled() {
-            match self.enable(node).await {
+    pub(crate) async fn enforce(&self, local: &Local, callers: &Callers, proposer: &Proposer) {
+        while !local.auth.is_enabled() {
+            match self.enable(callers, proposer).await {
                 Ok(()) => log::info("enabled authentication, because it was off and --bootstrap-auth-dir is set", &[]),
-                Err(_) if node.auth().is_enabled() => {}
+                Err(_) if local.auth.is_enabled() => {}
                 Err(error) => {
                     log::warn("failed to enable authentication; clients wait", &[error_field(&error.message)]);
                     tokio::time::sleep(RETRY_INTERVAL).await;
@@ -116,21 +116,21 @@ impl InitialAuth {
         }
     }
 
-    async fn enable(&self, node: &Node) -> Result<(), Status> {
-        add_user(node, ROOT, self.password.clone()).await?;
+    async fn enable(&self, callers: &Callers, proposer: &Proposer) -> Result<(), Status> {
+        add_user(callers, proposer, ROOT, self.password.clone()).await?;
         for client in &self.clients {
-            add_user(node, &client.name, None).await?;
+            add_user(callers, proposer, &client.name, None).await?;
             let grant = pb::AuthRoleGrantPermissionRequest {
                 name: client.name.clone(),
                 perm: Some(client.permission()),
             };
-            propose(node, Body::AuthRoleGrantPermission, &grant).await?;
+            propose(proposer, Body::AuthRoleGrantPermission, &grant).await?;
         }
-        propose(node, Body::AuthEnable, &pb::AuthEnableRequest {}).await
+        propose(proposer, Body::AuthEnable, &pb::AuthEnableRequest {}).await
     }
 }
 
-async fn add_user(node: &Node, name: &str, password: Option<String>) -> Result<(), Status> {
+async fn add_user(callers: &Callers, proposer: &Proposer, name: &str, password: Option<String>) -> Result<(), Status> {
     let mut user = pb::AuthUserAddRequest {
         name: name.to_owned(),
         options: Some(authpb::UserAddOptions {
@@ -139,19 +139,19 @@ async fn add_user(node: &Node, name: &str, password: Option<String>) -> Result<(
         ..Default::default()
     };
     if let Some(password) = password {
-        user.hashed_password = node.hash_password(&Caller::Itself, password).await?;
+        user.hashed_password = callers.hash_password(&Caller::Itself, password).await?;
     }
-    propose(node, Body::AuthUserAdd, &user).await?;
-    propose(node, Body::AuthRoleAdd, &pb::AuthRoleAddRequest { name: name.to_owned() }).await?;
+    propose(proposer, Body::AuthUserAdd, &user).await?;
+    propose(proposer, Body::AuthRoleAdd, &pb::AuthRoleAddRequest { name: name.to_owned() }).await?;
     let grant = pb::AuthUserGrantRoleRequest {
         user: name.to_owned(),
         role: name.to_owned(),
     };
-    propose(node, Body::AuthUserGrantRole, &grant).await
+    propose(proposer, Body::AuthUserGrantRole, &grant).await
 }
 
-async fn propose(node: &Node, body: Body, request: &impl prost::Message) -> Result<(), Status> {
-    match node.propose(body, &encode(request)).await {
+async fn propose(proposer: &Proposer, body: Body, request: &impl prost::Message) -> Result<(), Status> {
+    match proposer.propose(body, &encode(request)).await {
         Err(error) if !error.is(Error::UserAlreadyExist) && !error.is(Error::RoleAlreadyExist) => Err(error),
         _ => Ok(()),
     }

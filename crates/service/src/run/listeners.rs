@@ -40,13 +40,15 @@ impl ClientListeners {
     ) -> Result<ClientListeners, RunError> {
         let config = &prepared.config;
         let cores = host::workers();
-        let workers = Workers::start(cores, node.leaving(), || drop(tokio::spawn(crate::queues::deliver_wakeups())))?;
+        let workers = Workers::start(cores, node.departure.leaving(), || {
+            drop(tokio::spawn(crate::queues::deliver_wakeups()))
+        })?;
         for runtime in workers.runtimes() {
-            node.metrics().watch_runtime(runtime.clone());
+            node.metrics.watch_runtime(runtime.clone());
         }
         let services = Services::new(node.clone());
         let endpoints = Arc::new(MemberEndpoints::new(node.clone()));
-        let http = Http::new(services.clone(), endpoints, node.metrics().clone(), http_options(config));
+        let http = Http::new(services.clone(), endpoints, node.metrics.clone(), http_options(config));
         let template = ListenerConfig {
             services,
             http,
@@ -68,7 +70,7 @@ impl ClientListeners {
             client_urls: config.listen_client_urls.clone(),
             http_client_urls: config.listen_client_http_urls.clone(),
             grpc_urls: Vec::new(),
-            is_serving: node.is_serving().clone(),
+            is_serving: node.diagnostics.is_serving().clone(),
         })
     }
 

@@ -22,7 +22,7 @@ use super::listeners::ClientListeners;
 use super::open::{Sockets, unix_time};
 use crate::background;
 use crate::backup::{self, Backup};
-use crate::node::Node;
+use crate::node::{Commits, Node};
 use crate::peers::first_contact::Gate;
 use crate::peers::succession::Succession;
 use crate::peers::transport::{PeerListenerConfig, PeerTransport, listen};
@@ -92,15 +92,15 @@ impl RunningMember {
             contact: _,
         } = assembled;
         let (config, peer_runtime) = (&prepared.config, transport.runtime());
-        let exporting = Tracer::start(config, node.leaving()).map(|(tracer, exporting)| {
-            node.set_tracer(tracer);
+        let exporting = Tracer::start(config, node.departure.leaving()).map(|(tracer, exporting)| {
+            node.tracer.get_or_init(|| tracer);
             exporting
         });
         for runtime in [peer_runtime.clone(), Handle::current()] {
-            node.metrics().watch_runtime(runtime);
+            node.metrics.watch_runtime(runtime);
         }
-        node.record_rejected_handshakes();
-        background::versions::limit(&node, config);
+        crate::node::record_rejected_handshakes(&node.local);
+        background::versions::limit(&node.cluster, config);
         let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
         let endpoints = Arc::new(endpoints.with_healing(healing).with_lineage(succession.lineage.clone()));
         let verify_client_san = !config.peer_skip_client_san_verification;
@@ -113,7 +113,7 @@ impl RunningMember {
                 url,
                 listener,
                 limiter,
-                node.leaving(),
+                node.departure.leaving(),
                 peer_runtime.clone(),
             );
             tokio::spawn(listening);
@@ -121,19 +121,26 @@ impl RunningMember {
         // Peer messages stay queued until this check passes: a copy of a member must not vote in its name.
         // With `--force-new-cluster`, it has just left that member's cluster.
         if !config.force_new_cluster {
-            let checked = preflight::check_no_duplicate(node.peers(), node.cluster(), incarnation).await;
+            let checked = preflight::check_no_duplicate(&node.peers, &node.cluster, incarnation).await;
             checked.map_err(RunError::Peers)?;
         }
-        if let Some(local) = node.cluster().member(node.member_id()) {
+        if let Some(local) = node.cluster.member(node.member_id) {
             let advertised: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
             preflight::warn_if_flags_differ(&local, &config.name, &advertised);
         }
-        let threads = threads::start(node.clone(), machines, queues, settings.clone());
-        tokio::spawn(removal::watch(succession.clone(), removal, node.clone(), incarnation));
+        let threads = threads::start(&node, machines, queues, settings.clone());
+        let (local, peers, departure) = (node.local.clone(), node.peers.clone(), node.departure.clone());
+        tokio::spawn(removal::watch(succession.clone(), removal, local, peers, departure, incarnation));
         background::start(&node, &prepared, &files);
         let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
         let mut member = RunningMember {
-            _scrubbing: threads::scrub::start(node.clone(), &settings, scrub_interval),
+            _scrubbing: threads::scrub::start(
+                node.local.clone(),
+                node.damage.clone(),
+                node.budget.clone(),
+                &settings,
+                scrub_interval,
+            ),
             listeners: None,
             files,
             settings: settings.clone(),
@@ -159,20 +166,27 @@ impl RunningMember {
     /// Call it once.
     pub(crate) fn notices(&self, auth: Option<InitialAuth>) -> mpsc::UnboundedReceiver<Notice> {
         let (sender, notices) = mpsc::unbounded_channel();
-        let (node, removal) = (self.node.clone(), sender.clone());
+        let (departure, removal) = (self.node.departure.clone(), sender.clone());
         tokio::spawn(async move {
-            node.removed().await;
+            departure.removed().await;
             let _ = removal.send(Notice::Removed);
         });
-        let node = self.node.clone();
+        let Node {
+            local,
+            callers,
+            proposer,
+            commits,
+            ..
+        } = &*self.node;
+        let (local, callers, proposer, commits) = (local.clone(), callers.clone(), proposer.clone(), commits.clone());
         let ready = self.threads.readiness();
         let threshold = self.prepared.config.bootstrap_defrag_threshold_megabytes;
         tokio::spawn(async move {
             ready.await;
             if let Some(auth) = auth {
-                auth.enforce(&node).await;
+                auth.enforce(&local, &callers, &proposer).await;
             }
-            defragment_at_startup(&node, threshold).await;
+            defragment_at_startup(&local.backend, &commits, threshold).await;
             let _ = sender.send(Notice::Ready);
         });
         notices
@@ -181,7 +195,7 @@ impl RunningMember {
     /// See [`lifecycle::Action::Confirm`].
     pub(crate) fn confirm(&self) -> std::io::Result<()> {
         self.unconfirmed.remove()?;
-        self.gate.open(&self.node);
+        self.gate.open();
         Ok(())
     }
 
@@ -194,20 +208,23 @@ impl RunningMember {
         let node = &self.node;
         let snapshot = async {
             let (sender, first_index) = oneshot::channel();
-            node.log().send(LogCommand::StartSegment(sender));
+            node.log.send(LogCommand::StartSegment(sender));
             // The WAL keeps the previous segment for a snapshot at the very first index of one.
             let index = first_index.await.map_err(|_| "the member is stopping")? + 1;
-            node.progress().snapshots.want(index);
-            while node.progress().applied().0 < index {
+            node.progress.snapshots.want(index);
+            while node.progress.applied().0 < index {
                 // Listing the alarms changes nothing, and takes an entry.
-                node.propose(Body::Alarm, &[]).await.map_err(|status| status.message.into_owned())?;
+                node.proposer
+                    .propose(Body::Alarm, &[])
+                    .await
+                    .map_err(|status| status.message.into_owned())?;
             }
-            while node.progress().snapshots.recorded() < index {
+            while node.progress.snapshots.recorded() < index {
                 tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
             }
             Ok::<(), String>(())
         };
-        tokio::time::timeout(4 * node.limits().request_timeout, snapshot)
+        tokio::time::timeout(4 * node.limits.request_timeout, snapshot)
             .await
             .map_err(|_| "it has timed out")??;
         let (settings, files) = (self.settings.clone(), self.files.clone());
@@ -219,8 +236,8 @@ impl RunningMember {
             files.quarantine().map_err(|error| error.to_string())
         };
         let recorded = tokio::task::spawn_blocking(purge).await.map_err(|error| error.to_string())??;
-        node.end_wal_quarantine(recorded);
-        node.metrics().last_repair_timestamp_seconds.set(unix_time().as_secs() as i64);
+        node.damage.end_wal_quarantine(recorded);
+        node.metrics.last_repair_timestamp_seconds.set(unix_time().as_secs() as i64);
         Ok(())
     }
 
@@ -233,14 +250,14 @@ impl RunningMember {
              members have all data",
             &[],
         );
-        self.node.begin_leaving();
+        self.node.departure.begin_leaving();
         tokio::time::sleep(REMOVED_GRACE).await;
-        self.node.fail_pending_proposals();
+        self.node.proposer.fail_pending();
     }
 
     /// Drains the client connections, flushes the traces, and stops the threads.
     pub(crate) async fn shut_down(mut self) {
-        self.node.begin_leaving();
+        self.node.departure.begin_leaving();
         if let Some(listeners) = &self.listeners {
             listeners.drained(DRAIN_TIMEOUT).await;
         }
@@ -269,7 +286,7 @@ impl Drop for RunningMember {
 /// Tells the operator whether this member has writes that its successor lacks. It may have just started, and still
 /// replay its WAL.
 async fn log_last_revision(node: &Node) {
-    let progress = node.progress();
+    let progress = &node.progress;
     let replayed = async {
         while progress.applied() < progress.committed() {
             tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
@@ -279,7 +296,7 @@ async fn log_last_revision(node: &Node) {
     log::warn(
         "stopped for a recovered cluster; the data directory is kept",
         &[
-            field("last-revision", node.store().revision()),
+            field("last-revision", node.store.revision()),
             field("applied-index", progress.applied().0),
             field("commit-index", progress.committed().0),
         ],
@@ -287,8 +304,8 @@ async fn log_last_revision(node: &Node) {
 }
 
 /// Defragments before clients are served, if the free space reaches `--bootstrap-defrag-threshold-megabytes`.
-async fn defragment_at_startup(node: &Node, threshold_megabytes: u64) {
-    let free = node.backend().size().saturating_sub(node.backend().size_in_use());
+async fn defragment_at_startup(backend: &backend::Backend, commits: &Commits, threshold_megabytes: u64) {
+    let free = backend.size().saturating_sub(backend.size_in_use());
     if threshold_megabytes == 0 {
         return;
     }
@@ -301,7 +318,7 @@ async fn defragment_at_startup(node: &Node, threshold_megabytes: u64) {
         return log::info("Skipping defragmentation", &fields);
     }
     // This fails only if the member is stopping.
-    let _ = node.defragment().await;
+    let _ = commits.defragment().await;
 }
 
 /// Starts the continuous backup, if `--backup-to` is set.
@@ -315,5 +332,13 @@ fn start_backup(node: &Arc<Node>, config: &Config, settings: Settings) -> Result
         wal_dir: settings.wal_dir,
         disk: settings.disk,
     };
-    Ok(Some(backup::start(node.clone(), backup_settings, hold)?))
+    let source = backup::Source {
+        local: node.local.clone(),
+        reads: node.reads.clone(),
+        commits: node.commits.clone(),
+        damage: node.damage.clone(),
+        copies: node.copies.clone(),
+        diagnostics: node.diagnostics.clone(),
+    };
+    Ok(Some(backup::start(Arc::new(source), backup_settings, hold)?))
 }

@@ -17,8 +17,8 @@ use world::cold;
 
 use super::compact::CompactionQueue;
 use super::fatal;
-use crate::node::Node;
-use crate::queues::{Batch, CommitCommand, Machine, RaftCommand, Wakeups};
+use crate::node::{Commits, Damage, Departure, Local, Node, Proposer, Reads, TransportSlot};
+use crate::queues::{ApplyQueue, Batch, CommitCommand, Machine, RaftCommand, RaftQueue, Wakeups};
 use crate::report::{changes, quotas};
 
 /// The maximum number of entries that another thread applies inline. Larger batches go to the apply thread.
@@ -29,34 +29,50 @@ fn is_large(entries: &[Committed]) -> bool {
 }
 
 /// Whether the commands are cheap enough to run inline.
-fn all_short(node: &Node, commands: &[ApplyCommand]) -> bool {
+fn all_short(local: &Local, commands: &[ApplyCommand]) -> bool {
     let mut count = 0;
     commands.iter().all(|command| match command {
         ApplyCommand::Entries(entries) => {
             count += entries.len();
             count <= MAX_INLINE_ENTRIES
                 && !is_large(entries)
-                && entries.iter().all(|entry| is_short_and_warm(entry, node.store()))
+                && entries.iter().all(|entry| is_short_and_warm(entry, &local.store))
         }
         ApplyCommand::Reads(..) => true,
         ApplyCommand::Install(_) | ApplyCommand::Full(_) | ApplyCommand::Duty => false,
     })
 }
 
-/// Runs a `step` of the replicator, and applies the entries that it commits on this thread if they are short and the
-/// applier is idle. That is cheaper than waking the apply thread.
-pub(crate) fn step_and_apply_inline(node: &Node, step: impl FnOnce()) {
-    // While the database lags, the applier blocks on the commit thread, which must not happen on this one.
-    let applier = if node.must_commit_before_applying() {
-        None
-    } else {
-        node.apply().claim()
-    };
-    step();
-    if let Some(applier) = applier {
-        cold::assume_cached(|| {
-            applier.drive_if(|commands| cold::if_cached(|| all_short(node, commands)) == Some(true))
-        });
+/// Lets the WAL's and the peers' threads apply a few short entries, which is cheaper than waking the apply thread.
+pub(crate) struct InlineApplier {
+    local: Arc<Local>,
+    commits: Arc<Commits>,
+    queue: Arc<ApplyQueue>,
+}
+
+impl InlineApplier {
+    pub(crate) fn new(node: &Node) -> InlineApplier {
+        InlineApplier {
+            local: node.local.clone(),
+            commits: node.commits.clone(),
+            queue: node.apply.clone(),
+        }
+    }
+
+    /// Runs a `step` of the replicator, and applies the entries that it commits if they are short and the applier is idle.
+    pub(crate) fn step_and_apply(&self, step: impl FnOnce()) {
+        // While the database lags, the applier blocks on the commit thread, which must not happen on this one.
+        let applier = if self.commits.must_commit_before_applying() {
+            None
+        } else {
+            self.queue.claim()
+        };
+        step();
+        if let Some(applier) = applier {
+            cold::assume_cached(|| {
+                applier.drive_if(|commands| cold::if_cached(|| all_short(&self.local, commands)) == Some(true))
+            });
+        }
     }
 }
 
@@ -78,7 +94,15 @@ pub(super) struct ApplyMachine {
 
 /// The destinations of the applier's effects.
 pub(super) struct Outputs {
-    pub node: Arc<Node>,
+    pub local: Arc<Local>,
+    pub raft: Arc<RaftQueue>,
+    pub transport: Arc<TransportSlot>,
+    pub commits: Arc<Commits>,
+    pub proposer: Arc<Proposer>,
+    pub reads: Arc<Reads>,
+    pub damage: Arc<Damage>,
+    pub departure: Arc<Departure>,
+    pub audit: Option<Arc<audit::Audit>>,
     pub commit: Sender<CommitCommand>,
     pub compact: Arc<CompactionQueue>,
     /// Wakes the thread that sends events to many watchers.
@@ -106,7 +130,7 @@ impl Machine for ApplyMachine {
             }
             match command {
                 ApplyCommand::Install(snapshot) => self.install(snapshot),
-                ApplyCommand::Entries(entries) if is_large(&entries) && self.outputs.node.is_near_quota() => {
+                ApplyCommand::Entries(entries) if is_large(&entries) && self.outputs.commits.is_near_quota() => {
                     let applied = member::paced_parts(entries).into_iter().try_for_each(|part| {
                         self.outputs.wait_for_committer();
                         self.run(ApplyCommand::Entries(part))
@@ -131,53 +155,55 @@ impl Machine for ApplyMachine {
 impl ApplyMachine {
     /// A member of a cluster goes on voting, and waits for its repair.
     fn halt(&mut self, error: &ApplyError) {
-        let node = &self.outputs.node;
-        if !(error.is_damage() && node.notice_damage() && node.has_other_voters()) {
+        let Outputs { local, damage, .. } = &self.outputs;
+        if !(error.is_damage() && damage.notice() && local.has_other_voters()) {
             fatal("failed to apply", error);
         }
         log::error(
             "stopped applying entries until this member is repaired",
             &[field("error", error.to_string())],
         );
-        node.backend().confirm_damage();
+        local.backend.confirm_damage();
         self.is_halted = true;
     }
 
     fn run(&mut self, command: ApplyCommand) -> Result<(), ApplyError> {
-        let node = self.outputs.node.clone();
+        let local = self.outputs.local.clone();
         if matches!(command, ApplyCommand::Duty) {
-            quotas::log_change(&node.prefix_quotas().table(), &mut self.logged_quotas);
-            node.audit().iter().for_each(|audit| audit.tick(node.now()));
+            quotas::log_change(&local.prefix_quotas.table(), &mut self.logged_quotas);
+            if let Some(audit) = &self.outputs.audit {
+                audit.tick(local.now());
+            }
         }
         let mut stage = ApplyStage {
             applier: &mut self.applier,
             duties: &mut self.duties,
-            progress: node.progress(),
+            progress: &local.progress,
             outcome: &mut self.outcome,
         };
-        stage.run(command, &|| node.now(), &mut |effect| self.outputs.run_effect(effect))?;
+        stage.run(command, &|| local.now(), &mut |effect| self.outputs.run_effect(effect))?;
         // If the commit thread's queue is not empty, `Full` is redundant: the queued command also commits.
-        if node.backend().should_commit() && self.outputs.commit.is_empty() {
+        if local.backend.should_commit() && self.outputs.commit.is_empty() {
             let _ = self.outputs.commit.send(CommitCommand::Full);
         }
         Ok(())
     }
 
     fn install(&mut self, snapshot: Snapshot) {
-        let (node, incoming, started) = (self.outputs.node.clone(), Incoming::new(snapshot.clone()), Instant::now());
+        let (local, incoming, started) = (self.outputs.local.clone(), Incoming::new(snapshot.clone()), Instant::now());
         let fields = [
-            field("current-snapshot-index", node.progress().snapshots.index()),
-            field("current-applied-index", node.progress().applied().0),
+            field("current-snapshot-index", local.progress.snapshots.index()),
+            field("current-applied-index", local.progress.applied().0),
             field("incoming-leader-snapshot-index", incoming.index().0),
             field("incoming-leader-snapshot-term", incoming.term().0),
         ];
         log::info("applying snapshot", &fields);
-        node.metrics().server_snapshot_apply_in_progress_total.set(1);
+        local.metrics.server_snapshot_apply_in_progress_total.set(1);
         world::fail::point("applyBeforeOpenSnapshot");
         if let Err(error) = self.run(ApplyCommand::Install(snapshot)) {
             fatal("failed to apply a received snapshot", &error);
         }
-        node.metrics().server_snapshot_apply_in_progress_total.set(0);
+        local.metrics.server_snapshot_apply_in_progress_total.set(0);
         log::info("applied snapshot", &[&fields[..], &[field("took", started.elapsed())]].concat());
     }
 }
@@ -187,7 +213,7 @@ impl Outputs {
     /// for the applier, and new writes are rejected once that backlog exceeds its limit.
     fn wait_for_committer(&self) {
         debug_assert_eq!(std::thread::current().name(), Some("apply"), "no other thread may wait here");
-        while self.node.must_commit_before_applying() {
+        while self.commits.must_commit_before_applying() {
             let (done, committed) = oneshot::channel();
             if self.commit.send(CommitCommand::Commit(done)).is_err() || committed.blocking_recv().is_err() {
                 return;
@@ -196,28 +222,37 @@ impl Outputs {
     }
 
     fn run_effect(&mut self, effect: ApplyEffect) {
-        let node = &self.node;
+        let Outputs {
+            local,
+            raft,
+            commits,
+            proposer,
+            reads,
+            departure,
+            audit,
+            ..
+        } = self;
         match effect {
-            ApplyEffect::Report(fact) => changes::log_applied(node, &fact),
+            ApplyEffect::Report(fact) => changes::log_applied(local, &fact),
             ApplyEffect::SnapshotOpened => log::info("applySnapshot: opened snapshot backend", &[]),
             ApplyEffect::Restored => self.update_all_peers(),
             ApplyEffect::MemberChanged(id) => self.update_peer(id),
             // Only queued here. The `Notify` effect that follows steps the replicator, after the callers and watchers.
             ApplyEffect::Replicate(input @ Input::Applied(..)) => {
-                let batch = self.applied.get_or_insert_with(|| node.raft().batch());
+                let batch = self.applied.get_or_insert_with(|| raft.batch());
                 batch.push(RaftCommand::Input(input));
             }
             ApplyEffect::Replicate(input) => {
-                if let (Input::Propose(proposals), Some(audit)) = (&input, node.audit()) {
+                if let (Input::Propose(proposals), Some(audit)) = (&input, audit.as_ref()) {
                     let expiries = proposals.iter().filter(|proposal| is_expiry(proposal));
                     expiries.for_each(|proposal| audit.track_expiry(proposal.id.0));
                 }
-                node.raft().execute(RaftCommand::Input(input));
+                raft.execute(RaftCommand::Input(input));
             }
             ApplyEffect::Answer(response) => {
-                if let Some(waiter) = node.take_proposer(response.id) {
+                if let Some(waiter) = proposer.take_waiter(response.id) {
                     if !std::mem::replace(&mut self.has_responded, true) {
-                        node.recorder().stages.begin_send(response.id, node.now());
+                        local.recorder.stages.begin_send(response.id, local.now());
                     }
                     self.wakeups.proposal(waiter, response.result);
                 }
@@ -225,7 +260,7 @@ impl Outputs {
             ApplyEffect::Notify => {
                 self.has_responded = false;
                 self.wakeups.flush();
-                let hub = node.store().watch_hub();
+                let hub = local.store.watch_hub();
                 if hub.has_high_fanout() {
                     // If the channel is full, the `watch` thread already has a wakeup pending.
                     let _ = self.watch.try_send(());
@@ -234,38 +269,38 @@ impl Outputs {
                 }
                 drop(self.applied.take());
             }
-            ApplyEffect::ReleaseReads(_, reads) => node.release_reads(reads, &mut self.wakeups),
+            ApplyEffect::ReleaseReads(_, ready) => reads.release(ready, &mut self.wakeups),
             ApplyEffect::Compact(job) => {
-                node.begin_compaction();
+                commits.begin_compaction();
                 self.compact.add(job);
             }
             ApplyEffect::SaveSnapshot(snapshot) => drop(self.commit.send(CommitCommand::Snapshot(snapshot))),
             ApplyEffect::Removed => {
                 log::warn("this member was removed from the cluster: stopping", &[]);
-                node.mark_removed();
+                departure.mark_removed();
             }
             ApplyEffect::Ready if *self.ready.borrow() => {}
             ApplyEffect::Ready => {
-                changes::log_published(node);
+                changes::log_published(local);
                 self.ready.send_replace(true);
             }
         }
     }
 
     fn update_all_peers(&self) {
-        let Some(transport) = self.node.transport() else { return };
-        let members = self.node.cluster().members();
+        let Some(transport) = self.transport.get() else { return };
+        let members = self.local.cluster.members();
         let ids = transport.peers().into_iter().chain(members.iter().map(|member| member.id()));
         ids.for_each(|id| self.update_peer(id));
-        changes::log_recovered_members(&self.node, &members);
+        changes::log_recovered_members(&self.local, &members);
     }
 
     /// Adds, updates or removes a peer in the transport, to match the membership.
     fn update_peer(&self, id: MemberId) {
-        let Some(transport) = self.node.transport().filter(|_| id != self.node.member_id()) else {
+        let Some(transport) = self.transport.get().filter(|_| id != self.local.member_id) else {
             return;
         };
-        let updated = match self.node.cluster().member(id) {
+        let updated = match self.local.cluster.member(id) {
             Some(member) => transport
                 .add_peer(id, &member.peer_urls)
                 .and_then(|()| transport.update_peer(id, &member.peer_urls)),

@@ -4,12 +4,11 @@
 //! A failed write or sync exits the process, and is never retried.
 
 mod helpers;
-mod send;
+pub(super) mod send;
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::pb::raftpb::Message;
@@ -23,11 +22,15 @@ use tokio::sync::oneshot;
 use self::helpers::Helpers;
 use super::timing::{CommitTimes, SnapshotTimes};
 use super::{Settings, fatal};
-use crate::node::Node;
-use crate::queues::{CommitCommand, RaftCommand, spawn};
+use crate::node::{Commits, Local, WorkBudget};
+use crate::queues::{CommitCommand, Defragmented, RaftCommand, RaftQueue, spawn};
 
 pub(super) struct CommitThread {
-    pub(super) node: Arc<Node>,
+    pub(super) local: Arc<Local>,
+    pub(super) commits: Arc<Commits>,
+    pub(super) budget: Arc<WorkBudget>,
+    pub(super) snapshots: send::SnapshotSender,
+    pub(super) raft: Arc<RaftQueue>,
     pub(super) committer: backend::Committer,
     pub(super) settings: Settings,
     /// The path of the database file, for log lines.
@@ -37,7 +40,7 @@ pub(super) struct CommitThread {
     /// `None` with `--backend-batch-interval`: every interval commits.
     pub(super) pacer: Option<CommitPacer>,
     /// The callers that wait for the next manual defragmentation.
-    pub(super) defrag_callers: Vec<oneshot::Sender<()>>,
+    pub(super) defrag_callers: Vec<oneshot::Sender<Defragmented>>,
 }
 
 /// The pages that one defragmentation step moves between two commits.
@@ -54,8 +57,8 @@ pub(super) struct Inbox<'c> {
 }
 
 /// Log fields for the size of the database file, and the part of it that is in use.
-pub(super) fn db_sizes(node: &Node) -> [Field<'static>; 4] {
-    let (size, used) = (node.backend().size(), node.backend().size_in_use());
+pub(super) fn db_sizes(backend: &backend::Backend) -> [Field<'static>; 4] {
+    let (size, used) = (backend.size(), backend.size_in_use());
     [
         field("current-db-size-bytes", size),
         field("current-db-size", sizes::text(size)),
@@ -69,26 +72,26 @@ impl CommitThread {
         let mut inbox = Inbox {
             commands,
             interval_ends: Instant::now() + self.settings.batch_interval,
-            helpers: Helpers::start(&self.node),
+            helpers: Helpers::start(&self.local.backend, &self.budget),
         };
         while self.turn(&mut inbox).is_continue() {}
     }
 
     fn turn(&mut self, inbox: &mut Inbox<'_>) -> ControlFlow<()> {
         let defrag_due = match &self.auto_defrag {
-            Some(defrag) => after(defrag.due_at().saturating_sub(self.node.now())),
+            Some(defrag) => after(defrag.due_at().saturating_sub(self.local.now())),
             None => never(),
         };
         self.serve(inbox, &defrag_due)?;
         self.defragment_if_due(inbox)?;
         while !self.defrag_callers.is_empty() {
-            self.node.metrics().disk_defrag_inflight.set(1);
+            self.local.metrics.disk_defrag_inflight.set(1);
             let callers = std::mem::take(&mut self.defrag_callers);
             let flow = self.defragment(inbox);
-            self.node.metrics().disk_defrag_inflight.set(0);
-            flow?;
+            self.local.metrics.disk_defrag_inflight.set(0);
+            let outcome = flow?;
             for caller in callers {
-                let _ = caller.send(());
+                let _ = caller.send(outcome);
             }
         }
         ControlFlow::Continue(())
@@ -117,12 +120,12 @@ impl CommitThread {
         if self
             .pacer
             .as_mut()
-            .is_none_or(|pacer| pacer.is_due(self.node.now(), self.node.state()))
+            .is_none_or(|pacer| pacer.is_due(self.local.now(), &self.local.state))
         {
             self.commit();
         }
-        if self.node.backend().pending_ops() == 0 {
-            self.node.committer().monitor(0, || self.committer.continue_checksum_rewrite());
+        if self.local.backend.pending_ops() == 0 {
+            self.commits.monitor(0, || self.committer.continue_checksum_rewrite());
         }
     }
 
@@ -156,7 +159,7 @@ impl CommitThread {
             }
             CommitCommand::Full => {
                 // An earlier commit may already have written the operations that caused this command.
-                if self.node.backend().should_commit() {
+                if self.local.backend.should_commit() {
                     self.commit();
                 }
             }
@@ -165,7 +168,7 @@ impl CommitThread {
             CommitCommand::SendSnapshot(message) => self.send_snapshot(*message),
             CommitCommand::Close(done) => {
                 self.commit();
-                self.node.backend().retire_checksum_file();
+                self.local.backend.retire_checksum_file();
                 let _ = done.send(());
                 return ControlFlow::Break(());
             }
@@ -177,52 +180,52 @@ impl CommitThread {
     /// continue.
     fn send_snapshot(&mut self, message: Message) {
         self.commit();
-        let (node, taken) = (self.node.clone(), Outgoing::take(self.node.backend()));
-        spawn("send-snapshot", move || send::run(&node, message, taken));
+        let (sender, taken) = (self.snapshots.clone(), Outgoing::take(&self.local.backend));
+        spawn("send-snapshot", move || sender.run(message, taken));
     }
 
     pub(super) fn commit(&mut self) {
-        if self.node.backend().pending_ops() == 0
-            && self.node.backend().committed_index() == self.node.backend().consistent_index()
+        if self.local.backend.pending_ops() == 0
+            && self.local.backend.committed_index() == self.local.backend.consistent_index()
         {
             return;
         }
         self.committer.set_rewrite_policy(RewritePolicy {
             has_copier: true,
-            is_compacting: self.node.is_compacting(),
+            is_compacting: self.commits.is_compacting(),
         });
         let mut times = CommitTimes::begin();
         let commit = || self.committer.commit_with_observer(&mut |stage| times.enter(Some(stage)));
-        if let Err(error) = self.node.write_database(self.node.backend().pending_bytes(), commit) {
+        if let Err(error) = self.commits.write_database(self.local.backend.pending_bytes(), commit) {
             fatal("failed to commit the database", &error);
         }
-        if let Some(error) = self.node.backend().take_checksum_failure() {
+        if let Some(error) = self.local.backend.take_checksum_failure() {
             let message = "failed to write the checksum file; until that succeeds, a restart rebuilds it";
             log::warn(message, &[field("error", error.to_string())]);
         }
-        times.end(self.node.metrics(), &self.database);
+        times.end(&self.local.metrics, &self.database);
     }
 
     /// A large database takes minutes, and the applier may be waiting for the response to a command. So this executes
     /// commands between its steps.
-    fn defragment(&mut self, inbox: &mut Inbox<'_>) -> ControlFlow<()> {
+    fn defragment(&mut self, inbox: &mut Inbox<'_>) -> ControlFlow<(), Defragmented> {
         let started = Instant::now();
-        let backend = self.node.backend();
+        let backend = &self.local.backend;
         let (before, used_before) = (backend.size(), backend.size_in_use());
         log::info(
             "defragmenting",
-            &[&[display("path", &self.database.display())], &db_sizes(&self.node)[..]].concat(),
+            &[&[display("path", &self.database.display())], &db_sizes(&self.local.backend)[..]].concat(),
         );
         world::fail::point("defragBeforeCopy");
         // Pages are free only once their deletion is committed.
         self.commit();
         let mut backoff = Duration::from_millis(5);
         let mut held_since = None;
-        let was_held = loop {
+        let outcome = loop {
             self.load_next_step(inbox, RECLAIM_PAGES, Urgency::Hurried)?;
             let step_started = Instant::now();
-            let result = self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES));
-            let mut pause = self.node.pause_after(step_started.elapsed(), Urgency::Hurried);
+            let result = self.commits.write_database(0, || self.committer.reclaim(RECLAIM_PAGES));
+            let mut pause = self.budget.pause_after(step_started.elapsed(), Urgency::Hurried);
             match result {
                 // Most read views close quickly, so a short wait reclaims their pages in this run.
                 Ok(step)
@@ -234,25 +237,24 @@ impl CommitThread {
                 Ok(step) if step.held && self.has_much_unused_space() => {
                     let message =
                         "a snapshot or a long read still uses some pages; their space can be reclaimed after it ends";
-                    log::warn(message, &db_sizes(&self.node));
-                    break true;
+                    log::warn(message, &db_sizes(&self.local.backend));
+                    break Defragmented::HeldByReaders;
                 }
-                Ok(step) if step.done => break false,
+                Ok(step) if step.done => break Defragmented::Fully,
                 Ok(_) => {}
                 Err(error) => fatal("failed to defragment the database", &error),
             }
             self.serve_until(inbox, &after(pause))?;
         };
-        self.node.committer().was_defrag_held.store(was_held, Ordering::Relaxed);
         self.committer.reserve(0);
         if let Some(defrag) = &mut self.auto_defrag {
             defrag.release_reserve();
         }
-        self.node
-            .metrics()
+        self.local
+            .metrics
             .disk_backend_defrag_duration_seconds
             .observe_duration(started.elapsed());
-        let backend = self.node.backend();
+        let backend = &self.local.backend;
         let (after, used) = (backend.size(), backend.size_in_use());
         log::info(
             "finished defragmenting directory",
@@ -267,29 +269,27 @@ impl CommitThread {
                 field("took", started.elapsed()),
             ],
         );
-        ControlFlow::Continue(())
+        ControlFlow::Continue(outcome)
     }
 
     /// Any read can pin a few pages of a file that is packed.
     fn has_much_unused_space(&self) -> bool {
-        let backend = self.node.backend();
+        let backend = &self.local.backend;
         backend.size().saturating_sub(backend.live_size()) > MIN_FREE_BYTES.max(backend.size() / 64)
     }
 
     fn snapshot(&mut self, snapshot: &DiskSnapshot) {
         self.commit();
         assert!(
-            self.node.backend().committed_index() >= snapshot.index(),
+            self.local.backend.committed_index() >= snapshot.index(),
             "the database is committed before its disk snapshot"
         );
-        let mut times = SnapshotTimes::begin(self.node.metrics(), &self.settings.snap_dir);
+        let mut times = SnapshotTimes::begin(&self.local.metrics, &self.settings.snap_dir);
         let write = || snapshot.write_file(&self.settings.disk, &self.settings.snap_dir, &mut |done| times.done(done));
-        if let Err(error) = self.node.write_database(0, write) {
+        if let Err(error) = self.commits.write_database(0, write) {
             fatal("failed to save a snapshot", &error);
         }
         log::info("saved snapshot to disk", &[field("snapshot-index", snapshot.index().0)]);
-        self.node
-            .raft()
-            .execute(RaftCommand::Input(Input::SnapshotSaved(snapshot.record())));
+        self.raft.execute(RaftCommand::Input(Input::SnapshotSaved(snapshot.record())));
     }
 }

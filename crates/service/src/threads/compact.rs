@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::commit::db_sizes;
 use super::fatal;
-use crate::node::Node;
+use crate::node::{Commits, Local, WorkBudget};
 use crate::queues::CommitCommand;
 
 /// Holds the next compaction. Only the newest one waits, because it deletes everything that the earlier ones would.
@@ -59,13 +59,13 @@ impl CompactionQueue {
 
 /// Runs compactions until the queue is closed. A `pause` other than zero is `--compaction-sleep-interval`. It
 /// replaces the budget, and follows each `--compaction-batch-limit` deletes, however many slices those take.
-pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
+pub(super) fn compact(local: &Local, commits: &Commits, budget: &WorkBudget, queue: &CompactionQueue, pause: Duration) {
     let mut last_started: Option<Instant> = None;
     'jobs: while let Some(mut compaction) = queue.wait() {
         let started = Instant::now();
         let interval = last_started.replace(started).map(|last| started - last);
         let revision = compaction.job.revision();
-        let metrics = node.metrics();
+        let metrics = &local.metrics;
         let hash = loop {
             if queue.is_closed() {
                 return;
@@ -82,12 +82,12 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
             match step {
                 Ok(mvcc::Step::More) => {
                     if compaction.job.needs_commit() {
-                        wait_for_commit(node);
+                        wait_for_commit(commits);
                     }
-                    let is_awaited = node.is_compaction_awaited() || queue.next.lock().is_some();
-                    let urgency = node.urgency_of_space().for_compaction(is_awaited, started.elapsed(), interval);
+                    let is_awaited = commits.is_compaction_awaited() || queue.next.lock().is_some();
+                    let urgency = budget.urgency_of_space().for_compaction(is_awaited, started.elapsed(), interval);
                     if pause.is_zero() {
-                        std::thread::sleep(node.pause_after(slice.elapsed(), urgency));
+                        std::thread::sleep(budget.pause_after(slice.elapsed(), urgency));
                     } else if compaction.job.full_batches() > batches {
                         std::thread::sleep(pause);
                     }
@@ -95,8 +95,8 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
                 Ok(mvcc::Step::Done(hash)) => break hash,
                 Err(error) if error.is_damage() => {
                     log::error("failed to compact", &[field("error", error.to_string())]);
-                    node.fail_compaction(revision);
-                    node.end_compactions(compaction.count);
+                    commits.fail_compaction(revision);
+                    commits.end_compactions(compaction.count);
                     continue 'jobs;
                 }
                 Err(error) => fatal("failed to compact", &error),
@@ -114,15 +114,18 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
             field("number-of-keys-compacted", compaction.job.deleted()),
             field("hash", hash.hash),
         ];
-        log::info("finished scheduled compaction", &[&done[..], &db_sizes(node)[..]].concat());
+        log::info(
+            "finished scheduled compaction",
+            &[&done[..], &db_sizes(&local.backend)[..]].concat(),
+        );
         // This comes last, so that a waiting caller finds the metrics and the log line.
-        node.end_compactions(compaction.count);
+        commits.end_compactions(compaction.count);
     }
 }
 
-fn wait_for_commit(node: &Node) {
+fn wait_for_commit(commits: &Commits) {
     let (done, committed) = oneshot::channel();
-    if node.committer().send(CommitCommand::Commit(done)).is_ok() {
+    if commits.send(CommitCommand::Commit(done)).is_ok() {
         let _ = committed.blocking_recv();
     }
 }

@@ -16,16 +16,19 @@ use member::{Incoming, Input, LogAck, LogBatch};
 use recorder::Stage;
 use world::DynDisk;
 
-use super::apply::step_and_apply_inline;
+use super::apply::InlineApplier;
 use super::chores::Chore;
 use super::fatal;
 use super::timing::{SnapshotTimes, warn_if_slow_sync};
-use crate::node::Node;
-use crate::queues::{LogCommand, Machine, RaftCommand};
+use crate::node::Local;
+use crate::queues::{LogCommand, LogQueue, Machine, RaftCommand, RaftQueue};
 
 /// The WAL, as a state machine for a combiner.
 pub(crate) struct LogMachine {
-    pub(super) node: Arc<Node>,
+    pub(super) local: Arc<Local>,
+    pub(super) raft: Arc<RaftQueue>,
+    pub(super) log: Arc<LogQueue>,
+    pub(super) inline: InlineApplier,
     /// `None` after it is closed.
     pub(super) wal: Option<wal::Wal>,
     pub(super) chores: Sender<Chore>,
@@ -58,7 +61,7 @@ impl Machine for LogMachine {
             return commands.clear();
         };
         let mut closed = None;
-        self.node.recorder().stages.set_oldest(Stage::Fsync, Some(self.node.now()));
+        self.local.recorder.stages.set_oldest(Stage::Fsync, Some(self.local.now()));
         for command in commands.drain(..) {
             match command {
                 LogCommand::Append(mut batch) => {
@@ -74,7 +77,7 @@ impl Machine for LogMachine {
                 LogCommand::RecordSnapshot(record) => {
                     self.write(&mut wal);
                     record_snapshot(&mut wal, &record);
-                    self.node.progress().snapshots.note_recorded(record.index());
+                    self.local.progress.snapshots.note_recorded(record.index());
                 }
                 LogCommand::Prepared(prepared) => wal.prepared(prepared),
                 LogCommand::Probe(reached) => {
@@ -96,7 +99,7 @@ impl Machine for LogMachine {
             world::fail::point("raftAfterSave");
             self.report_synced(ack);
         }
-        self.node.recorder().stages.set_oldest(Stage::Fsync, None);
+        self.local.recorder.stages.set_oldest(Stage::Fsync, None);
         if let Some(job) = wal.segment_to_prepare() {
             let _ = self.chores.send(Chore::PrepareSegment(job));
         }
@@ -135,9 +138,9 @@ impl PendingAppend {
 impl LogMachine {
     /// Reports a sync to the replicator. Entries that this commits are applied inline, unless more WAL commands wait.
     fn report_synced(&self, ack: LogAck) {
-        let step = || self.node.raft().execute(RaftCommand::Input(Input::LogSynced(ack)));
-        if self.node.log().waiting() == 0 {
-            step_and_apply_inline(&self.node, step);
+        let step = || self.raft.execute(RaftCommand::Input(Input::LogSynced(ack)));
+        if self.log.waiting() == 0 {
+            self.inline.step_and_apply(step);
         } else {
             step();
         }
@@ -150,7 +153,7 @@ impl LogMachine {
             entries: &batch.entries,
             hard_state: batch.hard_state.as_ref(),
         };
-        let mut times = SnapshotTimes::begin(self.node.metrics(), &self.snap_dir);
+        let mut times = SnapshotTimes::begin(&self.local.metrics, &self.snap_dir);
         if let Err(error) = incoming.save(&self.disk, &self.snap_dir, wal, &rest, &mut |done| times.done(done)) {
             fatal("failed to save a received snapshot", &error);
         }
@@ -179,7 +182,7 @@ impl LogMachine {
         }
         entries.clear();
         (*hard_state, *bytes) = (None, 0);
-        let (metrics, took) = (self.node.metrics(), started.elapsed());
+        let (metrics, took) = (&self.local.metrics, started.elapsed());
         self.write_time += took;
         metrics.disk_wal_write_duration_seconds.observe_duration(took);
         metrics.disk_wal_write_bytes_total.set(wal.total_bytes() as i64);
@@ -191,9 +194,9 @@ impl LogMachine {
             fatal("failed to sync the write-ahead log", &error);
         }
         let took = started.elapsed();
-        self.node.metrics().disk_wal_fsync_duration_seconds.observe_duration(took);
+        self.local.metrics.disk_wal_fsync_duration_seconds.observe_duration(took);
         let took = std::mem::take(&mut self.write_time) + took;
-        self.node.recorder().stages.observe(Stage::Fsync, took);
+        self.local.recorder.stages.observe(Stage::Fsync, took);
         warn_if_slow_sync(took, None);
     }
 }

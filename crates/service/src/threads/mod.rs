@@ -34,16 +34,17 @@ use world::DynDisk;
 use self::apply::{ApplyMachine, Outputs};
 use self::chores::chores;
 use self::commit::CommitThread;
+use self::commit::send::SnapshotSender;
 use self::compact::{CompactionQueue, compact};
 use self::heartbeats::Heartbeats;
 use self::log::{LogMachine, PendingAppend};
 use self::raft::RaftMachine;
 use crate::backup::WalHold;
-use crate::node::Node;
-use crate::queues::{Combiner, LogCommand, Machine, Tick, Wakeups, spawn};
+use crate::node::{Commits, Node};
+use crate::queues::{ApplyQueue, Combiner, LogCommand, LogQueue, Machine, RaftQueue, Tick, Wakeups, spawn};
 use crate::report::applied::ApplyReporter;
 
-pub(crate) use self::apply::step_and_apply_inline;
+pub(crate) use self::apply::InlineApplier;
 pub(crate) use crate::queues::{CommitCommand, Queues, RaftCommand};
 
 /// How long a shutdown waits for each of the WAL, the applier and the database.
@@ -81,7 +82,11 @@ pub(crate) struct Settings {
 
 /// The running threads.
 pub(crate) struct Threads {
-    node: Arc<Node>,
+    raft: Arc<RaftQueue>,
+    log: Arc<LogQueue>,
+    apply: Arc<ApplyQueue>,
+    commits: Arc<Commits>,
+    audit: Option<Arc<audit::Audit>>,
     compactions: Arc<CompactionQueue>,
     applier_running: Receiver<()>,
     ready: tokio::sync::watch::Receiver<bool>,
@@ -109,8 +114,8 @@ fn spawn_watch(hub: Arc<mvcc::WatchHub>) -> Sender<()> {
     wake
 }
 
-/// Starts all threads.
-pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
+/// Starts all threads, each with the handles that it uses.
+pub(crate) fn start(node: &Node, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
     // Before Raft runs: the job frees the previous process's segment for a moment, and a snapshot could take that space.
     if let Some(job) = machines.wal.segment_to_prepare() {
         machines.wal.prepared(job.run(&settings.disk));
@@ -121,18 +126,25 @@ pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, set
     let (_running, applier_running) = bounded(0);
     let (commit, commit_receiver) = queues.commit;
     if let Some(unfinished) = machines.unfinished_compaction {
-        node.begin_compaction();
+        node.commits.begin_compaction();
         compactions.add(unfinished);
     }
-    machines.applier.observe(Box::new(ApplyReporter::new(&node)));
+    machines.applier.observe(Box::new(ApplyReporter::new(node, node.audit.clone())));
 
     let raft_machine = RaftMachine {
-        node: node.clone(),
+        local: node.local.clone(),
+        raft: node.raft.clone(),
+        log: node.log.clone(),
+        apply: node.apply.clone(),
+        proposer: node.proposer.clone(),
+        reads: node.reads.clone(),
+        leadership: node.leadership.clone(),
+        redirects: node.redirects.clone(),
         replicator: machines.replicator,
-        transport: node.transport(),
+        transport: node.transport.get(),
         chores: chore_sender.clone(),
         commit: commit.clone(),
-        wal_reads: wal_read::start(node.clone(), &settings),
+        wal_reads: wal_read::start(node.local.clone(), node.raft.clone(), node.damage.clone(), &settings),
         effects: Effects::new(),
         wakeups: Wakeups::default(),
         heartbeats: Heartbeats::new(settings.tick),
@@ -147,7 +159,10 @@ pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, set
     spawn_driver("raft", queues.raft, raft_machine, Some(ticks));
 
     let log_machine = LogMachine {
-        node: node.clone(),
+        local: node.local.clone(),
+        raft: node.raft.clone(),
+        log: node.log.clone(),
+        inline: InlineApplier::new(node),
         wal: Some(machines.wal),
         chores: chore_sender,
         disk: settings.disk.clone(),
@@ -164,10 +179,18 @@ pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, set
         logged_quotas: 0,
         is_halted: false,
         outputs: Outputs {
-            node: node.clone(),
+            local: node.local.clone(),
+            raft: node.raft.clone(),
+            transport: node.transport.clone(),
+            commits: node.commits.clone(),
+            proposer: node.proposer.clone(),
+            reads: node.reads.clone(),
+            damage: node.damage.clone(),
+            departure: node.departure.clone(),
+            audit: node.audit.clone(),
             commit,
             compact: compactions.clone(),
-            watch: spawn_watch(node.store().watch_hub().clone()),
+            watch: spawn_watch(node.store.watch_hub().clone()),
             ready: ready_sender,
             wakeups: Wakeups::default(),
             applied: None,
@@ -183,7 +206,16 @@ pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, set
 
     let commit_thread = CommitThread {
         defrag_callers: Vec::new(),
-        node: node.clone(),
+        local: node.local.clone(),
+        commits: node.commits.clone(),
+        budget: node.budget.clone(),
+        raft: node.raft.clone(),
+        snapshots: SnapshotSender {
+            raft: node.raft.clone(),
+            transport: node.transport.clone(),
+            condition: node.condition.clone(),
+            copies: node.copies.clone(),
+        },
         committer: machines.committer,
         database: settings.snap_dir.join("db"),
         auto_defrag: settings.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
@@ -191,13 +223,18 @@ pub(crate) fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, set
         settings: settings.clone(),
     };
     spawn("commit", move || commit_thread.run(&commit_receiver));
-    let (compacting, compaction_queue, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
-    spawn("compact", move || compact(&compacting, &compaction_queue, pause));
+    let (local, commits, budget) = (node.local.clone(), node.commits.clone(), node.budget.clone());
+    let (compaction_queue, pause) = (compactions.clone(), settings.compaction_pause);
+    spawn("compact", move || compact(&local, &commits, &budget, &compaction_queue, pause));
     let clean_stop = CleanStop::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("chores", move || chores(&chore_receiver, &queues.log, &settings));
     Threads {
-        _recording: record::start(node.clone()),
-        node,
+        _recording: record::start(node.local.clone(), node.diagnostics.clone()),
+        raft: node.raft.clone(),
+        log: node.log.clone(),
+        apply: node.apply.clone(),
+        commits: node.commits.clone(),
+        audit: node.audit.clone(),
         compactions,
         applier_running,
         ready,
@@ -215,17 +252,16 @@ impl Threads {
 
     /// Takes no more proposals, closes the WAL, commits what is applied, and lets the threads exit.
     pub(crate) fn stop(&self) {
-        let node = &self.node;
-        node.raft().execute(RaftCommand::Input(Input::Leave));
+        self.raft.execute(RaftCommand::Input(Input::Leave));
         let (done, closed) = bounded(1);
-        node.log().send(LogCommand::Close(done));
+        self.log.send(LogCommand::Close(done));
         let is_wal_closed = closed.recv_timeout(STOP_TIMEOUT).is_ok();
-        node.apply().close();
+        self.apply.close();
         let is_applier_gone = self.applier_running.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Disconnected);
         self.compactions.close();
         let (done, closed) = bounded(1);
         let is_committed =
-            node.committer().send(CommitCommand::Close(done)).is_ok() && closed.recv_timeout(STOP_TIMEOUT).is_ok();
+            self.commits.send(CommitCommand::Close(done)).is_ok() && closed.recv_timeout(STOP_TIMEOUT).is_ok();
         if is_wal_closed
             && is_applier_gone
             && is_committed
@@ -234,11 +270,11 @@ impl Threads {
             let message = "failed to record the clean shutdown; the next startup will read its files from the disk";
             telemetry::log::warn(message, &[field("error", error.to_string())]);
         }
-        if let Some(audit) = node.audit() {
+        if let Some(audit) = self.audit.as_ref() {
             audit.record_stop();
             audit.close();
         }
-        node.raft().close();
-        node.log().close();
+        self.raft.close();
+        self.log.close();
     }
 }

@@ -18,14 +18,21 @@ use telemetry::log::{self, field};
 use super::chores::Chore;
 use super::fatal;
 use super::heartbeats::Heartbeats;
-use crate::node::Node;
+use crate::node::{Leadership, Local, Proposer, Reads, Redirects};
 use crate::peer_client::relay;
-use crate::queues::{CommitCommand, LogCommand, Machine, RaftCommand, Wakeups};
+use crate::queues::{ApplyQueue, CommitCommand, LogCommand, LogQueue, Machine, RaftCommand, RaftQueue, Wakeups};
 use crate::report::fitness;
 
 /// The replicator, with the destinations of its effects.
 pub(crate) struct RaftMachine {
-    pub(super) node: Arc<Node>,
+    pub(super) local: Arc<Local>,
+    pub(super) raft: Arc<RaftQueue>,
+    pub(super) log: Arc<LogQueue>,
+    pub(super) apply: Arc<ApplyQueue>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) reads: Arc<Reads>,
+    pub(super) leadership: Arc<Leadership>,
+    pub(super) redirects: Arc<Redirects>,
     pub(super) replicator: Replicator,
     pub(super) transport: Option<peer::Transport>,
     pub(super) chores: Sender<Chore>,
@@ -46,7 +53,7 @@ impl Machine for RaftMachine {
     /// Steps the replicator, then runs its effects. Up to the next other input, all `Propose` commands (no admission)
     /// form one step, and all `Submit` commands (admission) the following one.
     fn run_batch(&mut self, commands: &mut Vec<RaftCommand>) {
-        let now = self.node.now();
+        let now = self.local.now();
         self.replicator.set_time(now);
         let (mut proposals, mut writes) = (Vec::new(), Vec::new());
         for command in commands.drain(..) {
@@ -79,14 +86,14 @@ impl Machine for RaftMachine {
                 }
             };
             if let Input::Applied(index, _) = input {
-                self.pipeline.applied(index.0, now, &self.node.recorder().stages);
+                self.pipeline.applied(index.0, now, &self.local.recorder.stages);
             }
             self.step_batches(&mut proposals, &mut writes);
             self.replicator.step(input, &mut self.effects);
         }
         self.step_batches(&mut proposals, &mut writes);
         if let Some(wait) = self.replicator.take_longest_wait() {
-            self.node.recorder().stages.observe(Stage::Queue, wait);
+            self.local.recorder.stages.observe(Stage::Queue, wait);
         }
         self.run_effects(now);
     }
@@ -103,7 +110,7 @@ impl RaftMachine {
     }
 
     fn run_effects(&mut self, now: Duration) {
-        let is_leader = self.node.leads();
+        let is_leader = self.local.leads();
         if is_leader && !self.effects.is_empty() {
             // Precedes both the sending of this step's messages and the parallel WAL write.
             world::fail::point("raftBeforeLeaderSend");
@@ -114,15 +121,15 @@ impl RaftMachine {
                 world::fail::point("raftAfterApplySnap");
             }
             self.record_stage_times(&effect, now);
-            let (effect, command) = member::route_effect(effect, self.node.progress());
+            let (effect, command) = member::route_effect(effect, &self.local.progress);
             effect.into_iter().for_each(|effect| self.run_effect(effect, is_leader));
-            command.into_iter().for_each(|command| self.node.apply().send(command));
+            command.into_iter().for_each(|command| self.apply.send(command));
         }
         self.effects = effects;
     }
 
     fn record_stage_times(&mut self, effect: &Effect, now: Duration) {
-        let stages = &self.node.recorder().stages;
+        let stages = &self.local.recorder.stages;
         match effect {
             Effect::Append(batch) => {
                 if let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) {
@@ -140,19 +147,19 @@ impl RaftMachine {
 
     fn run_effect(&mut self, effect: Effect, is_leader: bool) {
         match effect {
-            Effect::Append(batch) => self.node.log().send(LogCommand::Append(batch)),
-            Effect::RecordSnapshot(record) => self.node.log().send(LogCommand::RecordSnapshot(record)),
+            Effect::Append(batch) => self.log.send(LogCommand::Append(batch)),
+            Effect::RecordSnapshot(record) => self.log.send(LogCommand::RecordSnapshot(record)),
             Effect::Apply(_) | Effect::InstallSnapshot(_) => unreachable!("routed to the applier"),
-            Effect::ReadAt(_, reads) => self.node.release_reads(reads, &mut self.wakeups),
+            Effect::ReadAt(_, reads) => self.reads.release(reads, &mut self.wakeups),
             Effect::Refuse(ProposalId(id), refusal) => {
-                self.node.metrics().server_proposals_failed_total.inc();
-                self.node.reject_proposal(id, refusal.into());
+                self.local.metrics.server_proposals_failed_total.inc();
+                self.proposer.reject(id, refusal.into());
             }
-            Effect::RefuseReads(reads) => self.node.reject_reads(reads),
+            Effect::RefuseReads(reads) => self.reads.reject(reads),
             // Logged while the sync still hangs, because the "slow fdatasync" line appears only if it returns.
             Effect::LogStalled => log::warn(
                 "waiting for slow fdatasync; overloaded likely from slow disk",
-                &[field("took-so-far", self.node.limits().election), field("is-leader", is_leader)],
+                &[field("took-so-far", self.local.limits.election), field("is-leader", is_leader)],
             ),
             Effect::ReadLate(id) => {
                 let mut fields = vec![field("retry-timeout", READ_RETRY)];
@@ -161,7 +168,7 @@ impl RaftMachine {
             }
             Effect::BadMessage(from, first) => {
                 let from = from.to_string();
-                self.node.metrics().network_peer_received_failures_total.with(&[&from]).inc();
+                self.local.metrics.network_peer_received_failures_total.with(&[&from]).inc();
                 if let Some(reason) = first {
                     log::error(
                         "rejected an invalid Raft message; further ones of this kind are only counted",
@@ -169,33 +176,38 @@ impl RaftMachine {
                     );
                 }
             }
-            Effect::BecameLeader(_) => self.node.leadership().notify_elected(),
+            Effect::BecameLeader(_) => self.leadership.notify_elected(),
             Effect::LeaderChanged(leader, term) => {
-                log_leader_change(self.node.member_id(), std::mem::replace(&mut self.leader, leader), leader, term);
+                log_leader_change(self.local.member_id, std::mem::replace(&mut self.leader, leader), leader, term);
                 if leader.0 == 0 {
-                    self.node.record_event(recorder::EventKind::LeaderLost, "");
+                    self.local.record_event(recorder::EventKind::LeaderLost, "");
                 }
-                self.node.leadership().notify_changed();
+                self.leadership.notify_changed();
                 self.heartbeats.reset();
             }
-            Effect::Elected(election) => report_election(&self.node, election),
+            Effect::Elected(election) => report_election(&self.local, election),
             Effect::Report(report) => {
                 let note = [&[relay::REPORT], &report.encode_to_vec()[..]].concat().into();
                 self.transport.iter().for_each(|transport| transport.broadcast_note(&note));
             }
             Effect::CheckPaths => self.transport.iter().for_each(peer::Transport::check_paths),
             Effect::Verdict(verdict) => {
-                fitness::verdict_changed(&self.node, std::mem::replace(&mut self.verdict, verdict), verdict);
-                self.node.set_verdict(verdict);
+                fitness::verdict_changed(
+                    &self.local,
+                    self.redirects.steps_aside(),
+                    std::mem::replace(&mut self.verdict, verdict),
+                    verdict,
+                );
+                self.redirects.set_verdict(verdict);
             }
-            Effect::Transfer(transfer) => fitness::transfer_started(&self.node, transfer),
-            Effect::WakeAfter(delay) => self.node.raft().send_after(delay, RaftCommand::Input(Input::Wake)),
+            Effect::Transfer(transfer) => fitness::transfer_started(&self.local, transfer),
+            Effect::WakeAfter(delay) => self.raft.send_after(delay, RaftCommand::Input(Input::Wake)),
             Effect::Stop(reason) => fatal("this member cannot go on", &reason),
             Effect::Send(messages) => {
                 if !is_leader {
                     world::fail::point("raftBeforeFollowerSend");
                 }
-                self.heartbeats.observe(&messages, self.node.metrics());
+                self.heartbeats.observe(&messages, &self.local.metrics);
                 if let Some(transport) = &self.transport {
                     transport.send(messages);
                 }
@@ -207,12 +219,12 @@ impl RaftMachine {
     }
 }
 
-fn report_election(node: &Node, election: Election) {
-    let (metrics, cause) = (node.metrics(), election.cause.name());
-    node.recorder().cluster.elected(node.now(), &election);
+fn report_election(local: &Local, election: Election) {
+    let (metrics, cause) = (&local.metrics, election.cause.name());
+    local.recorder.cluster.elected(local.now(), &election);
     metrics.elections_total.with(&[cause]).inc();
     let mut fields = vec![
-        field("local-member-id", node.member_id().to_string()),
+        field("local-member-id", local.member_id.to_string()),
         field("leader-member-id", election.leader.to_string()),
         field("term", election.term.0),
         field("cause", cause),

@@ -9,13 +9,18 @@ use telemetry::log::{self, field};
 use wal::WalError;
 
 use super::Settings;
-use crate::node::Node;
-use crate::queues::{RaftCommand, spawn};
+use crate::node::{Damage, Local};
+use crate::queues::{RaftCommand, RaftQueue, spawn};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The queue holds a few requests per follower at most. The thread exits when the sender is dropped.
-pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
+pub(super) fn start(
+    local: Arc<Local>,
+    raft: Arc<RaftQueue>,
+    damage: Arc<Damage>,
+    settings: &Settings,
+) -> Sender<WalRead> {
     let (sender, requests) = unbounded::<WalRead>();
     let mut reader = WalReader::new(&settings.disk, &settings.wal_dir);
     let mut surveyor = WalSurveyor::new(&settings.disk, &settings.wal_dir);
@@ -24,7 +29,7 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
         let mut next_survey = Instant::now();
         loop {
             if Instant::now() >= next_survey {
-                survey(&mut surveyor, &node, &settings);
+                survey(&mut surveyor, &local, &settings);
                 next_survey = Instant::now() + SURVEY_INTERVAL;
             }
             let request = match requests.recv_deadline(next_survey) {
@@ -34,24 +39,24 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
             };
             surveyor.note_read(request.from);
             let entries = reader.read(request).unwrap_or_else(|error| {
-                report_failure(&node, request, &error);
+                report_failure(&damage, request, &error);
                 Vec::new()
             });
-            node.raft().execute(RaftCommand::Input(Input::WalRead(request, entries)));
+            raft.execute(RaftCommand::Input(Input::WalRead(request, entries)));
         }
     });
     sender
 }
 
-fn survey(surveyor: &mut WalSurveyor, node: &Node, settings: &Settings) {
+fn survey(surveyor: &mut WalSurveyor, local: &Local, settings: &Settings) {
     // Each purge logs the same error.
-    if surveyor.measure(node.backend().size(), node.progress()).is_ok() {
+    if surveyor.measure(local.backend.size(), &local.progress).is_ok() {
         let Settings { disk, wal_dir, backup, .. } = settings;
-        surveyor.evict_idle(backup.as_ref().map_or(0, |hold| hold.segments(disk, wal_dir)), node.progress());
+        surveyor.evict_idle(backup.as_ref().map_or(0, |hold| hold.segments(disk, wal_dir)), &local.progress);
     }
 }
 
-fn report_failure(node: &Node, request: WalRead, error: &WalError) {
+fn report_failure(damage: &Damage, request: WalRead, error: &WalError) {
     let fields = [
         field("remote-peer-id", request.peer.to_string()),
         field("index", request.from),
@@ -65,6 +70,6 @@ fn report_failure(node: &Node, request: WalRead, error: &WalError) {
         );
     } else {
         log::warn("failed to read entries from the WAL for a follower; it gets a snapshot", &fields);
-        node.request_scrub();
+        damage.request_scrub();
     }
 }

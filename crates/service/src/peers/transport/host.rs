@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::peers::first_contact::Gate;
 use crate::peers::removal::{ReceptionReport, RemovalMonitor};
 use crate::queues::Batch;
-use crate::threads::{RaftCommand, step_and_apply_inline};
+use crate::threads::{InlineApplier, RaftCommand};
 
 /// The transport's access to the member.
 pub(crate) struct MemberHost {
@@ -42,17 +42,15 @@ pub(crate) struct Inbound {
 impl MemberHost {
     pub(super) fn queue(&self, input: Input) {
         let mut batch = self.inbound.batch.lock();
-        batch
-            .get_or_insert_with(|| self.node.raft().batch())
-            .push(RaftCommand::Input(input));
+        batch.get_or_insert_with(|| self.node.raft.batch()).push(RaftCommand::Input(input));
         self.inbound.arrived.notify_one();
     }
 
     fn enqueue(&self, message: Message) -> Result<(), Refusal> {
-        if self.node.is_silent() {
+        if self.node.condition.is_silent() {
             return Ok(());
         }
-        if self.node.raft().waiting() >= RECEIVE_QUEUE {
+        if self.node.raft.waiting() >= RECEIVE_QUEUE {
             return Err(Refusal::Full);
         }
         let Some(message) = self.first_contact.pass(message) else {
@@ -65,10 +63,11 @@ impl MemberHost {
     /// Runs on the peers thread after the reader tasks have queued all available messages, so that these form one
     /// batch. It steps an idle replicator in place, which saves waking another thread.
     pub(super) async fn flush_inbound(self: Arc<Self>) {
+        let inline = InlineApplier::new(&self.node);
         loop {
             self.inbound.arrived.notified().await;
             let batch = self.inbound.batch.lock().take();
-            step_and_apply_inline(&self.node, || drop(batch));
+            inline.step_and_apply(|| drop(batch));
         }
     }
 }
@@ -85,15 +84,15 @@ impl Host for MemberHost {
 
     fn is_removed(&self, id: MemberId) -> bool {
         // etcd exits on one such claim.
-        self.node.cluster().is_removed(id) && !self.node.cluster().is_shadow()
+        self.node.cluster.is_removed(id) && !self.node.cluster.is_shadow()
     }
 
     fn report_unreachable(&self, id: MemberId) {
-        self.node.raft().send(RaftCommand::Input(Input::PeerUnreachable(id)));
+        self.node.raft.send(RaftCommand::Input(Input::PeerUnreachable(id)));
     }
 
     fn report_gone(&self, id: MemberId) {
-        self.node.raft().send(RaftCommand::Input(Input::PeerGone(id)));
+        self.node.raft.send(RaftCommand::Input(Input::PeerGone(id)));
     }
 
     fn note(&self, from: MemberId, note: Bytes) {
@@ -105,15 +104,15 @@ impl Host for MemberHost {
     }
 
     fn unsent(&self, proposal: Message) {
-        self.node.raft().send(RaftCommand::Input(Input::Unsent(Box::new(proposal))));
+        self.node.raft.send(RaftCommand::Input(Input::Unsent(Box::new(proposal))));
     }
 
     fn report_snapshot(&self, id: MemberId, arrived: bool) {
-        self.node.raft().send(RaftCommand::Input(Input::SnapshotSent(id, arrived)));
+        self.node.raft.send(RaftCommand::Input(Input::SnapshotSent(id, arrived)));
     }
 
     fn received(&self, peer: MemberId, at: &PeerUrl, reception: StreamVerdict) {
-        let had_leader = self.node.progress().leader_seen_at().is_some();
+        let had_leader = self.node.progress.leader_seen_at().is_some();
         self.removal.note(
             peer,
             at,
@@ -128,7 +127,7 @@ impl Host for MemberHost {
         Box::pin(async move {
             tokio::select! {
                 saved = self.save_snapshot(Incoming::of(message), image) => saved,
-                Err(error) = die_if_frozen(), if self.node.cluster().is_shadow() => Err(self.give_up(error)),
+                Err(error) = die_if_frozen(), if self.node.cluster.is_shadow() => Err(self.give_up(error)),
             }
         })
     }
@@ -160,8 +159,8 @@ impl MemberHost {
             snap_dir: self.snap_dir.clone(),
             options: backend::Options::default(),
         };
-        let (index, number) = (incoming.index().0, self.node.ids().next());
-        let (metrics, started) = (self.node.metrics().clone(), Instant::now());
+        let (index, number) = (incoming.index().0, self.node.ids.next());
+        let (metrics, started) = (self.node.metrics.clone(), Instant::now());
         let size_if_in_parts = image.size_if_in_parts();
         let writing = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut file = wal::ReceivedDatabase::begin(&database.disk, database.snap_dir.clone(), index, number)
@@ -191,7 +190,7 @@ impl MemberHost {
             }
         });
         let mut read_error = None;
-        let stall_limit = if self.node.cluster().is_shadow() {
+        let stall_limit = if self.node.cluster.is_shadow() {
             SHADOW_STALL_LIMIT
         } else {
             Duration::MAX
@@ -227,11 +226,11 @@ impl MemberHost {
 
     /// Silences a shadow that cannot store a snapshot.
     fn give_up(&self, error: io::Error) -> io::Error {
-        if self.node.cluster().is_shadow() {
+        if self.node.cluster.is_shadow() {
             let message =
                 "this shadow cannot store the leader's snapshot, and ignores the cluster until it is restarted";
             log::error(message, &[log::error_field(&error)]);
-            self.node.fall_silent();
+            self.node.condition.fall_silent();
         }
         error
     }

@@ -10,7 +10,8 @@ use parking_lot::RwLock;
 use recorder::EventKind;
 use telemetry::metrics::{Counter, Histogram};
 
-use crate::node::Node;
+use crate::node::Local;
+use crate::queues::RaftQueue;
 use crate::threads::RaftCommand;
 
 /// The frequently updated series of one peer.
@@ -21,16 +22,18 @@ struct PeerSeries {
 }
 
 pub(super) struct TransportMetrics {
-    node: Arc<Node>,
+    local: Arc<Local>,
+    raft: Arc<RaftQueue>,
     /// `--initial-election-tick-advance`: the first connected peer shortens the wait for an election.
     advance_election_ticks: bool,
     peers: RwLock<BTreeMap<u64, Arc<PeerSeries>>>,
 }
 
 impl TransportMetrics {
-    pub(crate) fn new(node: Arc<Node>, advance_election_ticks: bool) -> TransportMetrics {
+    pub(crate) fn new(local: Arc<Local>, raft: Arc<RaftQueue>, advance_election_ticks: bool) -> TransportMetrics {
         TransportMetrics {
-            node,
+            local,
+            raft,
             advance_election_ticks,
             peers: RwLock::default(),
         }
@@ -41,7 +44,7 @@ impl TransportMetrics {
         if let Some(known) = self.peers.read().get(&id.0) {
             return known.clone();
         }
-        let metrics = self.node.metrics();
+        let metrics = &self.local.metrics;
         let label = id.to_string();
         let peer = Arc::new(PeerSeries {
             sent_bytes: metrics.network_peer_sent_bytes_total.with(&[&label]),
@@ -63,50 +66,50 @@ impl peer::Metrics for TransportMetrics {
     }
 
     fn sent_failure(&self, to: MemberId) {
-        self.node.metrics().network_peer_sent_failures_total.with(&[&to.to_string()]).inc();
+        self.local.metrics.network_peer_sent_failures_total.with(&[&to.to_string()]).inc();
     }
 
     fn received_failure(&self, from: &str) {
-        self.node.metrics().network_peer_received_failures_total.with(&[from]).inc();
+        self.local.metrics.network_peer_received_failures_total.with(&[from]).inc();
     }
 
     fn round_trip(&self, to: MemberId, time: Duration) {
         self.peer(to).round_trip.observe_duration(time);
-        self.node.recorder().cluster.probed(to, Ok(time));
+        self.local.recorder.cluster.probed(to, Ok(time));
     }
 
     fn probe_failed(&self, to: MemberId, error: &str) {
-        self.node.recorder().cluster.probed(to, Err(error));
+        self.local.recorder.cluster.probed(to, Err(error));
     }
 
     fn dialled(&self, to: MemberId, error: Option<&str>) {
-        self.node.recorder().cluster.dialled(to, error);
+        self.local.recorder.cluster.dialled(to, error);
     }
 
     fn peer_active(&self, remote: MemberId, active: bool) {
-        let labels = [&*self.node.member_id().to_string(), &*remote.to_string()];
-        let metrics = self.node.metrics();
+        let labels = [&*self.local.member_id.to_string(), &*remote.to_string()];
+        let metrics = &self.local.metrics;
         metrics.network_active_peers.with(&labels).add(if active { 1 } else { -1 });
-        self.node
+        self.local
             .record_event(if active { EventKind::PeerConnected } else { EventKind::PeerLost }, labels[1]);
         if !active {
             metrics.network_disconnected_peers_total.with(&labels).inc();
         } else if self.advance_election_ticks {
             // Only queues the input: the transport may hold its locks, so the replicator must not be stepped here.
-            self.node.raft().send(RaftCommand::Input(Input::PeerActive));
+            self.raft.send(RaftCommand::Input(Input::PeerActive));
         }
     }
 
     fn snapshot_send_started(&self, to: MemberId) {
-        self.node
-            .metrics()
+        self.local
+            .metrics
             .network_snapshot_send_inflights_total
             .with(&[&to.to_string()])
             .add(1);
     }
 
     fn snapshot_send_ended(&self, to: MemberId, took: Option<Duration>) {
-        let (metrics, to) = (self.node.metrics(), to.to_string());
+        let (metrics, to) = (&self.local.metrics, to.to_string());
         metrics.network_snapshot_send_inflights_total.with(&[&to]).add(-1);
         match took {
             Some(took) => {
@@ -122,11 +125,11 @@ impl peer::Metrics for TransportMetrics {
 
     fn snapshot_receive_started(&self, from: MemberId) {
         let from = from.to_string();
-        self.node.metrics().network_snapshot_receive_inflights_total.with(&[&from]).add(1);
+        self.local.metrics.network_snapshot_receive_inflights_total.with(&[&from]).add(1);
     }
 
     fn snapshot_receive_ended(&self, from: MemberId, took: Option<Duration>) {
-        let (metrics, from) = (self.node.metrics(), from.to_string());
+        let (metrics, from) = (&self.local.metrics, from.to_string());
         metrics.network_snapshot_receive_inflights_total.with(&[&from]).add(-1);
         if let Some(took) = took {
             metrics.network_snapshot_receive_success.with(&[&from]).inc();
@@ -138,6 +141,6 @@ impl peer::Metrics for TransportMetrics {
     }
 
     fn snapshot_receive_failure(&self, from: &str) {
-        self.node.metrics().network_snapshot_receive_failures.with(&[from]).inc();
+        self.local.metrics.network_snapshot_receive_failures.with(&[from]).inc();
     }
 }

@@ -19,7 +19,7 @@ use peer::{BoxFuture, Connect, Io, PeerUrl, Timing, Transport};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::node::Node;
+use crate::node::TransportSlot;
 
 pub(crate) use host::Inbound;
 pub(crate) use host::MemberHost;
@@ -42,7 +42,7 @@ impl Connect for Connector {
 
 /// A member's Raft transport, with the thread that runs all its connections. Dropping it stops both.
 pub(crate) struct PeerTransport {
-    node: Arc<Node>,
+    slot: Arc<TransportSlot>,
     raft: Transport,
     runtime: Handle,
     _stop: oneshot::Sender<()>,
@@ -63,18 +63,22 @@ impl PeerTransport {
         })?;
         let node = host.node.clone();
         let peer_config = peer::Config {
-            id: node.member_id(),
-            cluster: node.cluster_id(),
+            id: node.member_id,
+            cluster: node.cluster_id,
             life: incarnation,
             urls: config.initial_advertise_peer_urls.iter().map(url::Url::to_string).collect(),
             version: api::SERVER_VERSION.to_owned(),
             min_cluster_version: api::MIN_CLUSTER_VERSION.to_owned(),
             timing: Timing::for_election(config.election()),
         };
-        let metrics = Arc::new(metrics::TransportMetrics::new(node.clone(), config.initial_election_tick_advance));
+        let metrics = Arc::new(metrics::TransportMetrics::new(
+            node.local.clone(),
+            node.raft.clone(),
+            config.initial_election_tick_advance,
+        ));
         let host = Arc::new(host);
         runtime.spawn(host.clone().flush_inbound());
-        let connector = Arc::new(Connector(node.peers().dialler().clone()));
+        let connector = Arc::new(Connector(node.peers.dialler().clone()));
         let raft = Transport::new(
             peer_config,
             host,
@@ -84,10 +88,10 @@ impl PeerTransport {
             runtime.clone(),
         );
         let raft = raft.map_err(io::Error::other)?;
-        node.set_transport(Some(raft.clone()));
+        node.transport.set(Some(raft.clone()));
         notes::connect_relay(&node);
         Ok(PeerTransport {
-            node,
+            slot: node.transport.clone(),
             raft,
             runtime,
             _stop,
@@ -106,6 +110,6 @@ impl PeerTransport {
 impl Drop for PeerTransport {
     fn drop(&mut self) {
         self.raft.stop();
-        self.node.set_transport(None);
+        self.slot.set(None);
     }
 }

@@ -24,24 +24,23 @@ pub(super) fn connect_relay(node: &Arc<Node>) {
     let send = move |url: &str, note| {
         let Some(node) = weak.upgrade() else { return false };
         let member = node
-            .cluster()
+            .cluster
             .members()
             .into_iter()
             .find(|member| member.peer_urls.iter().any(|own| own == url));
-        node.transport()
+        node.transport
+            .get()
             .zip(member)
             .is_some_and(|(transport, member)| transport.send_note(member.id(), note))
     };
-    node.peers()
-        .relay
-        .connect(node.limits().election, node.ids().next(), Box::new(send));
+    node.peers.relay.connect(node.limits.election, node.ids.next(), Box::new(send));
 }
 
 /// Ignores a note that it cannot decode, because a later release may add kinds.
 pub(super) fn receive(host: &MemberHost, from: MemberId, mut note: Bytes) {
     let MemberHost { node, first_contact, .. } = host;
     match note.try_get_u8() {
-        Ok(relay::REPORT) if node.raft().waiting() < RECEIVE_QUEUE => {
+        Ok(relay::REPORT) if node.raft.waiting() < RECEIVE_QUEUE => {
             if let Ok(report) = Report::decode(note) {
                 host.queue(Input::Report(from, Box::new(report)));
             }
@@ -51,9 +50,9 @@ pub(super) fn receive(host: &MemberHost, from: MemberId, mut note: Bytes) {
                 tokio::spawn(serve(node.clone(), from, request));
             }
         }
-        Ok(relay::RESPONSE) => drop(node.peers().relay.receive(note)),
-        Ok(relay::MEMBERS_REQUEST) => first_contact.respond(node, from, note),
-        Ok(relay::MEMBERS_RESPONSE) => first_contact.receive(node, from, note),
+        Ok(relay::RESPONSE) => drop(node.peers.relay.receive(note)),
+        Ok(relay::MEMBERS_REQUEST) => first_contact.respond(from, note),
+        Ok(relay::MEMBERS_RESPONSE) => first_contact.receive(from, note),
         _ => {}
     }
 }
@@ -63,5 +62,5 @@ async fn serve(node: Arc<Node>, from: MemberId, request: Request) -> Option<bool
     let call = request.to_http(from)?.map(Body::full);
     let (head, body) = endpoints.handle(call).await.into_parts();
     let body = body.collect(MAX_RESPONSE_BYTES).await.ok()?;
-    Some(node.transport()?.send_note(from, request.response(head.status, &body)))
+    Some(node.transport.get()?.send_note(from, request.response(head.status, &body)))
 }

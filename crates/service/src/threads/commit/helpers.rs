@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backend::ReclaimReads;
+use backend::{Backend, ReclaimReads};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use member::{MIN_CHARGE, Urgency};
 
-use crate::node::Node;
+use crate::node::WorkBudget;
 use crate::queues::spawn;
 
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,14 +24,15 @@ pub(super) struct Helpers {
 }
 
 impl Helpers {
-    pub(super) fn start(node: &Arc<Node>) -> Helpers {
+    pub(super) fn start(backend: &Backend, budget: &Arc<WorkBudget>) -> Helpers {
         let (loads, requested) = bounded(1);
         let (_running, stopped) = bounded(0);
-        let (loading, loader_stopped, copying) = (node.clone(), stopped.clone(), node.clone());
+        let (loading, loader_stopped) = (budget.clone(), stopped.clone());
         spawn("defrag", move || {
             requested.iter().for_each(|job| load(&loading, job, &loader_stopped))
         });
-        spawn("checksums", move || copy_checksums(&copying, &stopped));
+        let (backend, budget) = (backend.clone(), budget.clone());
+        spawn("checksums", move || copy_checksums(&backend, &budget, &stopped));
         Helpers { loads, _running }
     }
 
@@ -43,22 +44,22 @@ impl Helpers {
     }
 }
 
-fn load(node: &Node, job: Load, stopped: &Receiver<()>) {
+fn load(budget: &WorkBudget, job: Load, stopped: &Receiver<()>) {
     let mut started = Instant::now();
     job.reads.load(&mut || {
         if started.elapsed() >= MIN_CHARGE {
-            let _ = stopped.recv_timeout(node.pause_after(started.elapsed(), job.urgency));
+            let _ = stopped.recv_timeout(budget.pause_after(started.elapsed(), job.urgency));
             started = Instant::now();
         }
     });
 }
 
-fn copy_checksums(node: &Node, stopped: &Receiver<()>) {
+fn copy_checksums(backend: &Backend, budget: &WorkBudget, stopped: &Receiver<()>) {
     let mut pause = REWRITE_POLL_INTERVAL;
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         let started = Instant::now();
-        pause = if node.backend().copy_checksums() {
-            node.pause_after(started.elapsed(), Urgency::Routine)
+        pause = if backend.copy_checksums() {
+            budget.pause_after(started.elapsed(), Urgency::Routine)
         } else {
             REWRITE_POLL_INTERVAL
         };

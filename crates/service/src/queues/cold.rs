@@ -3,8 +3,7 @@
 use api::Status;
 use world::cold::if_cached;
 
-use super::Node;
-use crate::queues::{Client, Pool};
+use super::{Client, Pool, Pools};
 
 /// Enough requests to keep a network volume busy, and few enough that a sync of the WAL does not queue long after them.
 const SHORT_READ_THREADS: usize = 12;
@@ -12,7 +11,7 @@ const SHORT_READ_THREADS: usize = 12;
 const LONG_READ_THREADS: usize = 4;
 
 /// A get or a current watch must never queue after a list.
-pub(super) struct ColdPools {
+pub(crate) struct ColdPools {
     short: Pool,
     pub long: Pool,
     /// The watchers of one large deletion wait for the same values, and each holds a thread meanwhile.
@@ -39,14 +38,14 @@ async fn run_with_room<T: Send + 'static>(
     pool.run(client, read).await
 }
 
-impl Node {
+impl Pools {
     /// For a short read that has already met a cold page, or cannot run twice.
     pub(crate) async fn read_cold<T: Send + 'static>(
         &self,
         client: Client,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        run_with_room(&self.cold_pools.short, client, read).await
+        run_with_room(&self.cold.short, client, read).await
     }
 
     /// For a watch that has met a cold page among the previous values of many events.
@@ -55,20 +54,20 @@ impl Node {
         client: Client,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        run_with_room(&self.cold_pools.previous_values, client, read).await
+        run_with_room(&self.cold.previous_values, client, read).await
     }
 
-    /// Like [`Node::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its stream.
+    /// Like [`Pools::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its stream.
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,
         client: Client,
         has_long_lookup: bool,
         read: impl Fn() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        match run_with_room(&self.pools.reads, client, move || if_cached(&read).ok_or(read)).await? {
+        match run_with_room(&self.reads, client, move || if_cached(&read).ok_or(read)).await? {
             Ok(result) => Ok(result),
             Err(read) if has_long_lookup => self.read_previous_values(client, read).await,
-            Err(read) => run_with_room(&self.cold_pools.long, client, read).await,
+            Err(read) => run_with_room(&self.cold.long, client, read).await,
         }
     }
 
@@ -90,9 +89,9 @@ impl Node {
         client: Client,
         read: impl Fn() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        match self.pools.reads.run(client, move || if_cached(&read).ok_or(read)).await? {
+        match self.reads.run(client, move || if_cached(&read).ok_or(read)).await? {
             Ok(result) => Ok(result),
-            Err(read) => self.cold_pools.long.run(client, read).await,
+            Err(read) => self.cold.long.run(client, read).await,
         }
     }
 }

@@ -1,18 +1,20 @@
 //! Requests to the commit thread (commit, defragment), waiting for compactions, and stall detection for the database
 //! disk.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use api::{Code, Error, Status};
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use recorder::Stage;
+use tokio::sync::{Semaphore, oneshot, watch};
 
-use super::Node;
-use crate::queues::CommitCommand;
+use super::{Damage, Local};
+use crate::queues::{CommitCommand, Defragmented};
 
-/// The maximum number of requests in the commit thread's queue. [`Committer::send`] bypasses this limit.
+/// The maximum number of requests in the commit thread's queue. [`Commits::send`] bypasses this limit.
 pub(crate) const MAX_WAITING_REQUESTS: usize = 64;
 
 /// The maximum of applied bytes that may be uncommitted before the applier waits.
@@ -23,7 +25,9 @@ const SLOW_DISK_BYTES_PER_SECOND: f64 = 8e6;
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The handle of the commit thread.
-pub(crate) struct Committer {
+pub(crate) struct Commits {
+    local: Arc<Local>,
+    damage: Arc<Damage>,
     sender: Sender<CommitCommand>,
     /// Limits queued requests to [`MAX_WAITING_REQUESTS`]. Further callers wait here.
     permits: Semaphore,
@@ -31,18 +35,20 @@ pub(crate) struct Committer {
     writing: Mutex<Option<(Instant, Duration)>>,
     /// The revision of the last compaction that stopped at damage.
     failed_compaction: AtomicI64,
-    /// Whether readers kept the last manual defragmentation from reclaiming much space.
-    pub(crate) was_defrag_held: AtomicBool,
+    /// Compactions that are scheduled and not finished.
+    compactions: watch::Sender<usize>,
 }
 
-impl Committer {
-    pub(crate) fn new(sender: Sender<CommitCommand>) -> Committer {
-        Committer {
+impl Commits {
+    pub(super) fn new(local: &Arc<Local>, damage: &Arc<Damage>, sender: Sender<CommitCommand>) -> Commits {
+        Commits {
+            local: local.clone(),
+            damage: damage.clone(),
             sender,
             permits: Semaphore::new(MAX_WAITING_REQUESTS),
             writing: Mutex::default(),
             failed_compaction: AtomicI64::new(i64::MIN),
-            was_defrag_held: AtomicBool::new(false),
+            compactions: watch::Sender::default(),
         }
     }
 
@@ -68,21 +74,28 @@ impl Committer {
     pub(crate) fn send(&self, command: CommitCommand) -> Result<(), Status> {
         self.sender.send(command).map_err(|_| Error::Stopped.into())
     }
-}
 
-impl Node {
     /// Whether the applier has to wait for the database file.
     pub(crate) fn is_database_behind(&self) -> bool {
-        self.backend().is_behind() || self.backend().pending_bytes() as u64 >= host::memory_budget(MAX_PENDING_BYTES)
+        self.local.backend.is_behind()
+            || self.local.backend.pending_bytes() as u64 >= host::memory_budget(MAX_PENDING_BYTES)
     }
 
     pub(crate) fn must_commit_before_applying(&self) -> bool {
-        let is_full = member::is_commit_full(self.backend().pending_bytes(), *self.compactions.borrow());
+        let is_full = member::is_commit_full(self.local.backend.pending_bytes(), *self.compactions.borrow());
         self.is_database_behind() || (is_full && self.is_near_quota())
     }
 
     pub(crate) fn is_near_quota(&self) -> bool {
-        member::is_near_quota(self.state.quota, self.backend().size())
+        member::is_near_quota(self.local.state.quota, self.local.backend.size())
+    }
+
+    /// Runs a write of about `bytes` to the database file, timed and under stall detection.
+    pub(crate) fn write_database<T>(&self, bytes: usize, write: impl FnOnce() -> T) -> T {
+        self.local
+            .recorder
+            .stages
+            .time(Stage::Commit, || self.local.now(), || self.monitor(bytes, write))
     }
 
     pub(crate) fn begin_compaction(&self) {
@@ -93,9 +106,9 @@ impl Node {
         self.compactions.send_modify(|unfinished| *unfinished -= count);
     }
 
-    /// Call it before [`Node::end_compactions`].
+    /// Call it before [`Commits::end_compactions`].
     pub(crate) fn fail_compaction(&self, revision: i64) {
-        self.committer.failed_compaction.store(revision, Ordering::Release);
+        self.failed_compaction.store(revision, Ordering::Release);
     }
 
     pub(crate) fn is_compaction_awaited(&self) -> bool {
@@ -108,19 +121,19 @@ impl Node {
 
     /// Waits until everything that was applied so far is committed to the database file.
     pub(crate) async fn commit(&self) -> Result<(), Status> {
-        self.call_committer(CommitCommand::Commit).await
+        self.call(CommitCommand::Commit).await
     }
 
     /// Waits, without a timeout, until the compaction to `revision` has finished and its deletes are committed.
     pub(crate) async fn compacted(&self, revision: i64) -> Result<(), Status> {
-        let is_done = || self.store().finished_compaction() >= Some(revision);
-        let has_failed = || self.committer.failed_compaction.load(Ordering::Acquire) >= revision;
+        let is_done = || self.local.store.finished_compaction() >= Some(revision);
+        let has_failed = || self.failed_compaction.load(Ordering::Acquire) >= revision;
         // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(|_| is_done() || has_failed()).await;
         if !is_done() {
             let problem = "the compaction stopped at corrupt data";
-            return Err(match self.has_other_voters() {
-                true => self.damage_error(problem),
+            return Err(match self.local.has_other_voters() {
+                true => self.damage.error(problem),
                 false => Status::new(
                     Code::DataLoss,
                     format!(
@@ -134,31 +147,30 @@ impl Node {
 
     /// Reclaims the free space of the database file, online and in small steps. It first waits for running compactions,
     /// because operators usually defragment right after they compact.
-    pub(crate) async fn defragment(&self) -> Result<(), Status> {
+    pub(crate) async fn defragment(&self) -> Result<Defragmented, Status> {
         // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(|unfinished| *unfinished == 0).await;
-        self.call_committer(CommitCommand::Defragment).await
+        self.call(CommitCommand::Defragment).await
     }
 
     /// Also waits for a snapshot that pins free pages, as etcd does. An operator disarms the NOSPACE alarm after a
     /// defragmentation, and the next write would raise it again if the file had not shrunk.
     pub(crate) async fn defragment_after_readers(&self) -> Result<(), Status> {
-        self.defragment().await?;
-        if !self.committer.was_defrag_held.load(Ordering::Relaxed) {
+        if self.defragment().await? == Defragmented::Fully {
             return Ok(());
         }
-        while self.backend().open_reads() > 1 {
+        while self.local.backend.open_reads() > 1 {
             tokio::time::sleep(READER_POLL_INTERVAL).await;
         }
         // Only once: with gaps that cannot be reclaimed, ordinary reads could make every run look held.
-        self.defragment().await
+        self.defragment().await.map(drop)
     }
 
-    async fn call_committer(&self, command: impl FnOnce(oneshot::Sender<()>) -> CommitCommand) -> Result<(), Status> {
-        let _permit = self.committer.permits.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
+    async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> CommitCommand) -> Result<T, Status> {
+        let _permit = self.permits.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
         let (sender, receiver) = oneshot::channel();
         let stopped = |_| Status::from(Error::Stopped);
-        self.committer.send(command(sender))?;
+        self.send(command(sender))?;
         receiver.await.map_err(stopped)
     }
 }

@@ -1,4 +1,4 @@
-//! Checks writes against the prefix quotas (`member::prefix_quota`), and then proposes them.
+//! A client's put, delete, transaction or lease revocation: it is checked, submitted, and waited for.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
-use super::Node;
 use super::audit::AuditedCall;
+use super::{Callers, Damage, Local, Proposer, Reads};
 use crate::auth::Caller;
 
 /// A waiting write that is not woken checks again after this time.
@@ -22,9 +22,15 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings about one prefix.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// When each prefix was last warned about.
-#[derive(Default)]
-pub(super) struct Warnings(Mutex<HashMap<Vec<u8>, Duration>>);
+pub(crate) struct Writes {
+    pub(super) local: Arc<Local>,
+    pub(super) reads: Arc<Reads>,
+    pub(super) callers: Arc<Callers>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) damage: Arc<Damage>,
+    /// When each prefix was last warned about.
+    pub(super) warned: Mutex<HashMap<Vec<u8>, Duration>>,
+}
 
 /// The `action` label and log field for a write that exceeds a quota.
 pub(crate) fn excess_action(only_warns: bool) -> &'static str {
@@ -34,73 +40,82 @@ pub(crate) fn excess_action(only_warns: bool) -> &'static str {
 /// Keeps a reservation for an election timeout if the call ends without a definite result, because the write may still
 /// commit.
 struct ReservationGuard<'n> {
-    node: &'n Node,
+    local: &'n Local,
     reservation: Option<Reservation>,
+}
+
+impl ReservationGuard<'_> {
+    fn end(mut self, result: &Result<Response, Status>) {
+        let may_commit =
+            matches!(result, Err(status) if matches!(status.code, Code::Unavailable | Code::DeadlineExceeded));
+        if !may_commit {
+            self.reservation = None;
+        }
+    }
 }
 
 impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
         if let Some(reservation) = self.reservation.take() {
-            self.node
-                .prefix_quotas()
-                .abandon(reservation, self.node.now() + self.node.limits.election);
+            self.local
+                .prefix_quotas
+                .abandon(reservation, self.local.now() + self.local.limits.election);
         }
     }
 }
 
-impl Node {
-    /// Proposes a client's put, delete, transaction or lease revocation. `raw` is `request` as the client encoded it.
-    pub(crate) async fn propose_within_quotas(
-        &self,
-        caller: &Caller,
-        request: Request,
-        raw: Bytes,
-    ) -> Result<Response, Status> {
+impl Writes {
+    /// `raw` is `request` as the client encoded it.
+    pub(crate) async fn write(&self, caller: &Caller, request: Request, raw: Bytes) -> Result<Response, Status> {
         let body = request.body().expect("a write request has a body");
         AuditedCall::with_current(|call| call.select(&request));
-        if self.auth().is_enabled() {
+        let reservation = self.check(caller, request).await?;
+        let result = match self.proposer.submit(caller, body, raw).await {
+            Ok(mut submitted) => submitted.wait().await,
+            Err(status) => Err(status),
+        };
+        reservation.end(&result);
+        result
+    }
+
+    /// Refuses a write that may not enter the Raft log, and otherwise reserves its share of the prefix quotas.
+    async fn check(&self, caller: &Caller, request: Request) -> Result<ReservationGuard<'_>, Status> {
+        let Writes { local, damage, .. } = self;
+        if local.auth.is_enabled() {
             self.protect_settings(caller, &request).await?;
         }
         check_settings(&request)?;
-        if self.may_be_inapplicable(&request) {
-            Box::pin(self.check_applicable(caller.client(), &request)).await?;
+        if damage.may_be_inapplicable(&request) {
+            Box::pin(damage.check_applicable(caller.client(), &request)).await?;
         }
-        let verdict = self
-            .prefix_quotas()
-            .check(&self.state, &request, QuotaView::Local, None, || self.now());
-        let reservation = match verdict.map_err(|error| self.read_error(error))? {
+        let verdict = local
+            .prefix_quotas
+            .check(&local.state, &request, QuotaView::Local, None, || local.now());
+        let reservation = match verdict.map_err(|error| damage.read_error(error))? {
             QuotaVerdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
             verdict => Box::pin(self.wait_for_quota(caller, request, verdict)).await?,
         };
-        let mut guard = ReservationGuard {
-            node: self,
+        Ok(ReservationGuard {
+            local,
             reservation: Some(reservation),
-        };
-        let result = self.propose_shared(caller, body, raw).await;
-        if !result
-            .as_ref()
-            .is_err_and(|error| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded))
-        {
-            guard.reservation = None;
-        }
-        result
+        })
     }
 
     /// Only root changes the quotas, whatever permissions another role has on their key.
     async fn protect_settings(&self, caller: &Caller, request: &Request) -> Result<(), Status> {
-        if !reaches_settings(request, || true) && !self.prefix_quotas().changes_settings(request) {
+        if !reaches_settings(request, || true) && !self.local.prefix_quotas.changes_settings(request) {
             return Ok(());
         }
-        if self.require_root(caller).await.is_ok() {
+        if self.callers.require_root(caller).await.is_ok() {
             return Ok(());
         }
         // A delete of a wide range is fine while there are no quotas, but this member may not have seen them yet.
-        self.read_index().await?;
-        if !self.prefix_quotas().changes_settings(request) {
+        self.reads.read_index().await?;
+        if !self.local.prefix_quotas.changes_settings(request) {
             return Ok(());
         }
         // An expired token keeps its own error, on which clients log in again.
-        self.require_user(caller).await?;
+        self.callers.require_user(caller).await?;
         let denied = Error::PermissionDenied;
         let text = format!(
             "{}: only root may change or delete the quotas in {}",
@@ -116,12 +131,12 @@ impl Node {
         request: Request,
         mut verdict: QuotaVerdict,
     ) -> Result<Reservation, Status> {
-        let (request, deadline) = (Arc::new(request), self.now() + self.limits.request_timeout);
+        let (request, deadline) = (Arc::new(request), self.local.now() + self.local.limits.request_timeout);
         let (mut view, turn) = (QuotaView::Local, Arc::new(Notify::new()));
         // The first check had no ticket, so the next one follows at once.
         turn.notify_one();
         let woken = turn.clone();
-        let mut ticket = self.prefix_quotas().ticket(move || woken.notify_one());
+        let mut ticket = self.local.prefix_quotas.ticket(move || woken.notify_one());
         loop {
             match verdict {
                 QuotaVerdict::Admit(reservation, warnings) => {
@@ -132,36 +147,37 @@ impl Node {
                     self.report_excess(&excess, false);
                     return Err(excess.status(escape, sizes::text));
                 }
-                QuotaVerdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
+                QuotaVerdict::Wait if self.local.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
                 QuotaVerdict::Wait => _ = tokio::time::timeout(RECHECK_INTERVAL, turn.notified()).await,
                 QuotaVerdict::Confirm => {
-                    self.read_index().await?;
+                    self.reads.read_index().await?;
                     // A rejection reveals the quota, and the result of a transaction's comparisons.
-                    self.auth().check_applied(&self.identify(caller).await?, &request, self.lessor())?;
+                    let auth_info = self.callers.identify(caller).await?;
+                    self.local.auth.check_applied(&auth_info, &request, &self.local.lessor)?;
                     view = QuotaView::Confirmed;
                 }
             }
             let is_slow = view == QuotaView::Confirmed && matches!(*request, Request::Txn(_));
-            let (member, request, now) = (self.state.clone(), request.clone(), self.now());
-            ticket.is_overdue = now + self.limits.request_timeout / 2 >= deadline;
+            let (member, request, now) = (self.local.state.clone(), request.clone(), self.local.now());
+            ticket.is_overdue = now + self.local.limits.request_timeout / 2 >= deadline;
             let check = move || {
                 let verdict = member.prefix_quotas.check(&member, &request, view, Some(&mut ticket), || now);
                 (verdict, ticket)
             };
             let checked = if is_slow {
-                self.read_cold(caller.client(), check).await?
+                self.local.pools.read_cold(caller.client(), check).await?
             } else {
                 check()
             };
-            (verdict, ticket) = (checked.0.map_err(|error| self.read_error(error))?, checked.1);
+            (verdict, ticket) = (checked.0.map_err(|error| self.damage.read_error(error))?, checked.1);
         }
     }
 
     fn report_excess(&self, excess: &Excess, is_accepted: bool) {
-        let (prefix, now) = (escape(&excess.prefix), self.now());
+        let (prefix, now) = (escape(&excess.prefix), self.local.now());
         let action = excess_action(is_accepted);
-        self.metrics.prefix_quota_exceeded_total.with(&[action, &prefix]).inc();
-        let mut warned = self.quota_warnings.0.lock();
+        self.local.metrics.prefix_quota_exceeded_total.with(&[action, &prefix]).inc();
+        let mut warned = self.warned.lock();
         if warned.get(&excess.prefix).is_some_and(|at| now < *at + WARNING_INTERVAL) {
             return;
         }
