@@ -8,16 +8,16 @@
 //! [`std::time::Duration`] since the process started, and files go through [`world::Disk`]. The *driver* supplies both,
 //! and carries out the effects: `service` with threads and sockets, or the simulator. It works as follows:
 //!
-//! 1. [`bootstrap::open`] returns the state machines, the WAL, the committer and the shared handles.
+//! 1. `lifecycle::open` returns the state machines, the WAL, the committer and the shared handles.
 //! 2. One thread at a time steps the `Replicator` with [`replicate::Input`]s, and carries out its
 //!    [`replicate::Effect`]s. `Append` and `RecordSnapshot` go to the WAL's thread in order ([`replicate::LogBatch`]
 //!    says when to sync), and each sync is reported back as `LogSynced`.
 //! 3. One thread at a time runs [`driver::ApplyStage`] on the commands that [`driver::route_effect`] derives from those
 //!    effects, and carries out the resulting effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
-//!    [`admission::gate`], [`prefix_quota`], [`lease_call`], [`cluster::guards`], [`removal`] and [`maintenance`].
+//!    [`admission::gate`], [`prefix_quota`], [`lease_call`], [`cluster::guards`] and [`maintenance`].
 //!
-//! [`lifecycle::Lifecycle`] decides when those steps begin and end, and repairs or joins in between.
+//! The crate `lifecycle` decides when those steps begin and end, and repairs or joins in between.
 
 mod admission;
 mod alarms;

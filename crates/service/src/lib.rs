@@ -1,4 +1,4 @@
-//! A running member: wires the state machines of `member` to threads, listeners and gRPC handlers.
+//! Wires the state machines of `member` and `lifecycle` to threads, listeners and gRPC handlers.
 //!
 //! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `background`; `threads`; `report`, `backup`;
 //! `node`; `tracing`, `peer_client`; `auth`; `queues`.

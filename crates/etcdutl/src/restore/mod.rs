@@ -1,6 +1,6 @@
 //! `snapshot restore`: creates the data directory of one member of a new cluster from a snapshot or a backup.
 //!
-//! The WAL is written first and the database last ([`lifecycle::bootstrap::restore`]), so a member refuses to start on an
+//! The WAL is written first and the database last ([`lifecycle::RestoredCluster`]), so a member refuses to start on an
 //! interrupted restore. The snapshot is read once: the copy is hashed as it grows, and only the pages with membership
 //! and metadata are rewritten.
 

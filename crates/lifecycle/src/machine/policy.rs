@@ -114,7 +114,7 @@ pub enum Treatment {
     Serve,
     /// The connection waits before its first byte is read, as in etcd's backlog.
     Hold,
-    /// The client should use another member. [`member::fitness::redirect`] serves it if it cannot.
+    /// The client should use another member. [`member::Redirector`] serves it if it cannot.
     Redirect,
     Refuse(Refusal),
 }

@@ -70,7 +70,7 @@ impl Phase {
 pub enum Health {
     #[default]
     Fit,
-    /// It is stalled or far slower than the others ([`member::fitness`]).
+    /// It is stalled or far slower than the others (`member::fitness`).
     Unfit,
     /// It is a shadow that has failed to store a snapshot, and ignores its peers until it is restarted. The leader sends
     /// no further snapshot to a member that does not respond, whereas an exit would bring one with each restart.

@@ -1,4 +1,4 @@
-//! Drives [`member::nospace`] while this member's NOSPACE alarm is raised.
+//! Drives [`nospace_recovery`] while this member's NOSPACE alarm is raised.
 
 use std::sync::Arc;
 use std::time::Duration;

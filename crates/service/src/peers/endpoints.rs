@@ -69,7 +69,7 @@ pub(crate) trait PeerMember: Send + Sync {
     fn record_failed_start(&self, _name: &str, _peer_urls: &[String], _reason: &str) -> bool {
         false
     }
-    /// See [`member::shadow`].
+    /// See `member::shadow`.
     fn is_shadow(&self) -> bool {
         false
     }
