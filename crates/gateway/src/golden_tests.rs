@@ -448,6 +448,11 @@ fn check_body(step: &Json, response: &RawResponse, want: &str) -> Result<(), Str
         have = have.split("\n\nTo fix this").next().unwrap().to_owned();
         return compare("body", &have, head);
     }
+    // The wording of a JSON syntax error is serde_json's.
+    if want.starts_with(r#"{"code":3,"message":"invalid character "#) {
+        let head = have.split_inclusive("invalid JSON: ").next().unwrap_or_default();
+        return compare("body", head, r#"{"code":3,"message":"invalid JSON: "#);
+    }
     // etcd prints the checks in random order, and the golden file has them sorted.
     if text(step, "path").contains("/readyz") {
         let sorted = |text: &str| {

@@ -4,10 +4,10 @@
 //! means absent. The decoder keeps an explicit stack, because recursion to Go's nesting limit of 10,000 would overflow
 //! a thread's.
 
-use super::lex::{Kind as Tok, Lexer, Token};
 use super::scalar;
 use super::scan::Value;
 use super::table::{Field, Kind, Message, MessageType, Tables, tables};
+use super::tokens::{Kind as Tok, Token, Tokens};
 use super::wire::{self, Scalar};
 
 /// `protojson`'s error for JSON that does not match the message type.
@@ -19,9 +19,6 @@ pub enum DecodeError {
     /// Another token where an object or array is expected, or a string that is not valid Unicode.
     #[error("proto: syntax error (line {line}:{column}): {what}")]
     Syntax { line: usize, column: usize, what: String },
-    /// The input ends before the second half of a surrogate pair.
-    #[error("proto: unexpected EOF")]
-    UnexpectedEof,
 }
 
 /// Returns the encoded message, with the fields in JSON order and implicit zeros omitted.
@@ -29,14 +26,14 @@ pub enum DecodeError {
 /// # Errors
 /// As Go's protojson 1.36.11 with `DiscardUnknown`.
 pub fn decode(message: MessageType, value: Value<'_>) -> Result<Vec<u8>, DecodeError> {
-    let mut lexer = Lexer::new(value);
-    let first = lexer.read()?;
+    let mut tokens = Tokens::new(value);
+    let first = tokens.read()?;
     if first.kind != Tok::ObjectOpen {
-        return Err(lexer.unexpected(&first));
+        return Err(tokens.unexpected(&first));
     }
     Decoder {
         tables: tables(),
-        lexer,
+        tokens,
         stack: vec![Frame::new(message.0, 0)],
     }
     .run()
@@ -70,7 +67,7 @@ impl Frame {
 
 struct Decoder<'a> {
     tables: &'static Tables,
-    lexer: Lexer<'a>,
+    tokens: Tokens<'a>,
     stack: Vec<Frame>,
 }
 
@@ -79,8 +76,8 @@ impl Decoder<'_> {
         loop {
             let top = self.stack.last_mut().expect("the loop returns when the stack is empty");
             if let Some(index) = top.list {
-                if self.lexer.peek() == b']' {
-                    self.lexer.read()?;
+                if self.tokens.peek() == b']' {
+                    self.tokens.read()?;
                     top.list = None;
                 } else {
                     let message = top.message;
@@ -88,7 +85,7 @@ impl Decoder<'_> {
                 }
                 continue;
             }
-            let token = self.lexer.read()?;
+            let token = self.tokens.read()?;
             match &token.kind {
                 Tok::ObjectClose => {
                     let done = self.stack.pop().expect("a message is open");
@@ -97,8 +94,8 @@ impl Decoder<'_> {
                     };
                     wire::put_bytes(&mut parent.out, done.number, &done.out);
                 }
-                Tok::Name(name) => self.member(name, &token)?,
-                _ => return Err(self.lexer.unexpected(&token)),
+                Tok::Text(name) => self.member(name, &token)?,
+                _ => return Err(self.tokens.unexpected(&token)),
             }
         }
     }
@@ -109,9 +106,9 @@ impl Decoder<'_> {
 
     /// Starts decoding the nested message that is the value of `field`.
     fn enter(&mut self, field: &Field) -> Result<(), DecodeError> {
-        let token = self.lexer.read()?;
+        let token = self.tokens.read()?;
         if token.kind != Tok::ObjectOpen {
-            return Err(self.lexer.unexpected(&token));
+            return Err(self.tokens.unexpected(&token));
         }
         let Kind::Message(message) = field.kind else {
             unreachable!("only messages are entered")
@@ -124,16 +121,16 @@ impl Decoder<'_> {
         let tables = self.tables;
         let message: &'static Message = tables.message(self.top().message);
         let Some(index) = message.by_name(name) else {
-            return self.lexer.skip_value();
+            return self.tokens.skip_value();
         };
         let field = &message.fields[index];
         let raw = String::from_utf8_lossy(token.raw);
         if self.top().fields & 1 << index != 0 {
-            return Err(self.lexer.error(token.position, format!("duplicate field {raw}")));
+            return Err(self.tokens.error(token.position, format!("duplicate field {raw}")));
         }
         self.top().fields |= 1 << index;
-        if self.lexer.peek() == b'n' {
-            self.lexer.read()?;
+        if self.tokens.peek() == b'n' {
+            self.tokens.read()?;
             return Ok(());
         }
         if field.repeated {
@@ -143,7 +140,7 @@ impl Decoder<'_> {
             if self.top().oneofs & 1 << oneof != 0 {
                 let oneof = &message.oneofs[usize::from(oneof)];
                 return Err(self
-                    .lexer
+                    .tokens
                     .error(token.position, format!("error parsing {raw}, oneof {oneof} is already set")));
             }
             self.top().oneofs |= 1 << oneof;
@@ -161,9 +158,9 @@ impl Decoder<'_> {
     }
 
     fn list(&mut self, field: &Field, index: usize) -> Result<(), DecodeError> {
-        let token = self.lexer.read()?;
+        let token = self.tokens.read()?;
         if token.kind != Tok::ArrayOpen {
-            return Err(self.lexer.unexpected(&token));
+            return Err(self.tokens.unexpected(&token));
         }
         if let Kind::Message(_) = field.kind {
             self.top().list = Some(index);
@@ -172,7 +169,7 @@ impl Decoder<'_> {
         // Repeated numbers are packed. Strings and bytes are encoded one per element.
         let packed = field.kind.wire_type() != 2;
         let mut numbers = Vec::new();
-        while self.lexer.peek() != b']' {
+        while self.tokens.peek() != b']' {
             match self.scalar(field)? {
                 Scalar::Unset => {}
                 scalar if packed => wire::put_bare(&mut numbers, &scalar),
@@ -182,15 +179,15 @@ impl Decoder<'_> {
         if !numbers.is_empty() {
             wire::put_bytes(&mut self.top().out, field.number, &numbers);
         }
-        self.lexer.read().map(|_| ())
+        self.tokens.read().map(|_| ())
     }
 
     fn scalar(&mut self, field: &Field) -> Result<Scalar, DecodeError> {
-        let token = self.lexer.read()?;
+        let token = self.tokens.read()?;
         scalar_of(self.tables, field, &token).ok_or_else(|| {
             let raw = String::from_utf8_lossy(token.raw);
             let what = format!("invalid value for {} field {}: {raw}", field.kind.name(), field.json_name);
-            self.lexer.error(token.position, what)
+            self.tokens.error(token.position, what)
         })
     }
 }
