@@ -1,5 +1,10 @@
 //! Numbers and base64, by the rules of `protojson`.
 
+use base64::Engine as _;
+use base64::alphabet::{self, Alphabet};
+use base64::engine::general_purpose::STANDARD;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
 use super::table::Kind;
 use super::wire::Item;
 
@@ -119,68 +124,35 @@ pub(super) fn leading_number(text: &str) -> Option<&[u8]> {
     (!bytes.get(at).is_some_and(continues_token)).then(|| &bytes[..at])
 }
 
-/// Decodes base64 as Go's `protojson` does: in the standard or URL alphabet, and unpadded if the length is not a
-/// multiple of 4.
-pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
-    let url = text.contains(['-', '_']);
-    let padded = text.len().is_multiple_of(4);
-    let mut symbols: Vec<u8> = text.bytes().filter(|b| !matches!(b, b'\r' | b'\n')).collect();
-    if padded {
-        if !symbols.len().is_multiple_of(4) {
-            return None;
-        }
-        for _ in 0..2 {
-            if symbols.last() == Some(&b'=') {
-                symbols.pop();
-            }
-        }
-    }
-    if symbols.len() % 4 == 1 {
-        return None;
-    }
-    let mut out = Vec::with_capacity(symbols.len() / 4 * 3 + 2);
-    for group in symbols.chunks(4) {
-        let mut word = 0u32;
-        for symbol in group {
-            word = word << 6 | u32::from(sextet(*symbol, url)?);
-        }
-        let bytes = (word << (6 * (4 - group.len()))).to_be_bytes();
-        out.extend_from_slice(&bytes[1..group.len()]);
-    }
-    Some(out)
+/// Like Go, the decoder ignores the unused bits of the last symbol.
+const fn base64_decoder(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
+    let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
+    GeneralPurpose::new(alphabet, config.with_decode_padding_mode(padding))
 }
 
-fn sextet(symbol: u8, url: bool) -> Option<u8> {
-    Some(match symbol {
-        b'A'..=b'Z' => symbol - b'A',
-        b'a'..=b'z' => symbol - b'a' + 26,
-        b'0'..=b'9' => symbol - b'0' + 52,
-        b'+' if !url => 62,
-        b'/' if !url => 63,
-        b'-' if url => 62,
-        b'_' if url => 63,
-        _ => return None,
-    })
+/// Decodes base64 as Go's `protojson` does: in the standard or URL alphabet, and unpadded if the length is not a
+/// multiple of 4. Line breaks count for that length, and are then ignored.
+pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
+    use DecodePaddingMode::{RequireCanonical, RequireNone};
+    let is_url = text.contains('-') || text.contains('_');
+    let is_padded = text.len().is_multiple_of(4);
+    let decoder = match (is_url, is_padded) {
+        (false, true) => &const { base64_decoder(&alphabet::STANDARD, RequireCanonical) },
+        (false, false) => &const { base64_decoder(&alphabet::STANDARD, RequireNone) },
+        (true, true) => &const { base64_decoder(&alphabet::URL_SAFE, RequireCanonical) },
+        (true, false) => &const { base64_decoder(&alphabet::URL_SAFE, RequireNone) },
+    };
+    if text.contains('\r') || text.contains('\n') {
+        decoder.decode(text.replace(['\r', '\n'], "")).ok()
+    } else {
+        decoder.decode(text).ok()
+    }
 }
 
 pub(super) fn base64_encode(bytes: &[u8], out: &mut Vec<u8>) {
-    const SYMBOLS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let symbol = |word: u32, place: u32| SYMBOLS[(word >> (18 - 6 * place) & 63) as usize];
-    out.reserve(bytes.len().div_ceil(3) * 4);
-    let mut groups = bytes.chunks_exact(3);
-    for group in &mut groups {
-        let word = u32::from_be_bytes([0, group[0], group[1], group[2]]);
-        out.extend_from_slice(&[symbol(word, 0), symbol(word, 1), symbol(word, 2), symbol(word, 3)]);
-    }
-    match groups.remainder() {
-        [a] => {
-            let word = u32::from_be_bytes([0, *a, 0, 0]);
-            out.extend_from_slice(&[symbol(word, 0), symbol(word, 1), b'=', b'=']);
-        }
-        [a, b] => {
-            let word = u32::from_be_bytes([0, *a, *b, 0]);
-            out.extend_from_slice(&[symbol(word, 0), symbol(word, 1), symbol(word, 2), b'=']);
-        }
-        _ => {}
-    }
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    STANDARD
+        .encode_slice(bytes, &mut out[start..])
+        .expect("four symbols for every three bytes");
 }

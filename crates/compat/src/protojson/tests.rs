@@ -76,6 +76,16 @@ fn matches_golden_file() {
 }
 
 #[test]
+fn decodes_base64_as_go() {
+    for text in ["+/8=", "+/8", "-_8=", "-_8", "+/9=", "+/\r\n8=\r\n", "+\r\n/8"] {
+        assert_eq!(base64_decode(text), Some(vec![0xfb, 0xff]), "{text:?}");
+    }
+    for text in ["+_8=", "+/8\n", "+/8=\n", "YQ=", "Y", "Y===", "YQ==YQ==", "Y Q="] {
+        assert_eq!(base64_decode(text), None, "{text:?}");
+    }
+}
+
+#[test]
 fn splits_consecutive_values() {
     let mut values = Values::new(100);
     values.push(b" {\"a\":1}{\"b\" : [2]}\n\"x\" 12");
