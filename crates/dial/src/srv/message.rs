@@ -1,15 +1,18 @@
-//! The subset of the DNS wire format that SRV and PTR queries need (RFC 1035, 2782, 6891).
+//! SRV and PTR queries, and their responses.
+
+use simple_dns::rdata::{OPT, RData};
+use simple_dns::{CLASS, Label, Name, Packet, PacketFlag, Question, SimpleDnsError, TYPE, header_buffer};
 
 use super::Record;
 
-const SRV: u16 = 33;
-const PTR: u16 = 12;
-const CLASS_IN: u16 = 1;
-const OPT: u16 = 41;
 /// The UDP payload size that queries advertise through EDNS.
 pub(super) const DATAGRAM_BYTES: u16 = 1232;
-/// Maximum length of a name, in bytes on the wire.
-const MAX_NAME: usize = 255;
+/// Maximum length of a name, without the trailing dot.
+const MAX_NAME: usize = 253;
+const HEADER_BYTES: usize = 12;
+/// The offsets of two record counts in the header. The count of additional records follows them.
+const ANSWER_COUNT: usize = 6;
+const AUTHORITY_COUNT: usize = 8;
 
 /// An unusable DNS response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,178 +26,122 @@ pub enum Malformed {
     Name,
 }
 
+impl From<SimpleDnsError> for Malformed {
+    fn from(_: SimpleDnsError) -> Malformed {
+        Malformed::Message
+    }
+}
+
 /// A parsed DNS response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     /// The TC flag: the response did not fit a datagram, and the query must be repeated over TCP.
     pub truncated: bool,
     /// The RCODE: 0 for success, 3 for NXDOMAIN. Other values are server failures.
-    pub code: u8,
+    pub code: u16,
     pub records: Vec<Record>,
 }
 
 /// PTR for names in the reverse zones, SRV for all others.
-fn record_type(name: &str) -> u16 {
+fn record_type(name: &str) -> TYPE {
     if name.ends_with(".in-addr.arpa") || name.ends_with(".ip6.arpa") {
-        PTR
+        TYPE::PTR
     } else {
-        SRV
+        TYPE::SRV
     }
 }
 
 /// Encodes a query for `name`. Returns `None` if it is not a valid DNS name.
 pub fn encode_query(id: u16, name: &str) -> Option<Vec<u8>> {
-    let mut message = Vec::with_capacity(64);
-    message.extend_from_slice(&id.to_be_bytes());
-    // Recursion desired; one question, and one additional record.
-    message.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, 1]);
-    let name_from = message.len();
-    for label in name.trim_end_matches('.').split('.') {
-        let length = u8::try_from(label.len()).ok().filter(|length| (1..64).contains(length))?;
-        message.push(length);
-        message.extend_from_slice(label.as_bytes());
-    }
-    message.push(0);
-    if message.len() - name_from > MAX_NAME {
+    let relative = name.trim_end_matches('.');
+    if relative.len() > MAX_NAME {
         return None;
     }
-    for number in [record_type(name), CLASS_IN] {
-        message.extend_from_slice(&number.to_be_bytes());
-    }
-    // The EDNS OPT record advertises the maximum response size.
-    message.push(0);
-    for number in [OPT, DATAGRAM_BYTES, 0, 0, 0] {
-        message.extend_from_slice(&number.to_be_bytes());
-    }
-    Some(message)
+    let labels: Result<Vec<Label>, _> = relative.split('.').map(|label| Label::new(label.as_bytes())).collect();
+    let query_name = Name::new_with_labels(&labels.ok()?);
+    let mut query = Packet::new_query(id);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions = vec![Question::new(query_name, record_type(name).into(), CLASS::IN.into(), false)];
+    *query.opt_mut() = Some(OPT {
+        udp_packet_size: DATAGRAM_BYTES,
+        opt_codes: Vec::new(),
+        version: 0,
+        flags: 0,
+    });
+    query.build_bytes_vec().ok()
 }
 
 /// Parses the response to a query from [`encode_query`].
 ///
 /// # Errors
-/// The response is malformed, or belongs to another query. Every length in it is bounds-checked.
+/// The response is malformed, or belongs to another query.
 pub fn parse_response(message: &[u8], id: u16, name: &str) -> Result<Response, Malformed> {
-    let mut reader = Reader { message, at: 0 };
-    let response_id = reader.read_u16()?;
-    let flags = reader.read_u16()?;
-    let (questions, answers) = (reader.read_u16()?, reader.read_u16()?);
-    reader.skip(4)?;
-    if response_id != id || flags & 0x8000 == 0 || questions != 1 {
+    let is_response = header_buffer::has_flags(message, PacketFlag::RESPONSE)?;
+    if !is_response || header_buffer::id(message)? != id || header_buffer::questions(message)? != 1 {
         return Err(Malformed::Foreign);
     }
-    let query_name = reader.name()?;
-    let same = query_name.eq_ignore_ascii_case(name.trim_end_matches('.').as_bytes());
-    if !same || reader.read_u16()? != record_type(name) || reader.read_u16()? != CLASS_IN {
+    // The parser reads every section that the header announces. A truncated response may end within any record, and
+    // only the answers are of use, so hide the other sections.
+    let truncated = header_buffer::has_flags(message, PacketFlag::TRUNCATION)?;
+    let first_unused = if truncated { ANSWER_COUNT } else { AUTHORITY_COUNT };
+    let mut message = message.to_vec();
+    message[first_unused..HEADER_BYTES].fill(0);
+    let packet = Packet::parse(&message)?;
+
+    if !packet.questions.iter().any(|question| asks_for(question, name)) {
         return Err(Malformed::Foreign);
     }
-    let mut response = Response {
-        truncated: flags & 0x0200 != 0,
-        code: (flags & 0xf) as u8,
-        records: Vec::new(),
-    };
-    if response.truncated {
-        return Ok(response);
-    }
-    for _ in 0..answers {
-        reader.name()?;
-        let kind = (reader.read_u16()?, reader.read_u16()?);
-        reader.skip(4)?;
-        let length = usize::from(reader.read_u16()?);
-        let end = reader.at + length;
+    let mut records = Vec::new();
+    for answer in &packet.answers {
         // Skip other types, such as the CNAME records that precede their targets.
-        if kind == (record_type(name), CLASS_IN) {
-            let (priority, weight, port) = match kind.0 {
-                SRV => (reader.read_u16()?, reader.read_u16()?, reader.read_u16()?),
-                _ => (0, 0, 0),
-            };
-            let target = host(reader.name()?)?;
-            // A target of "." means that the service is not available.
-            if !target.is_empty() {
-                response.records.push(Record {
-                    priority,
-                    weight,
-                    port,
-                    target,
-                });
-            }
-            if reader.at != end {
-                return Err(Malformed::Message);
-            }
-        } else {
-            reader.skip(length)?;
+        if answer.class != CLASS::IN || answer.rdata.type_code() != record_type(name) {
+            continue;
+        }
+        let record = match &answer.rdata {
+            RData::SRV(srv) => Record {
+                priority: srv.priority,
+                weight: srv.weight,
+                port: srv.port,
+                target: host(&srv.target)?,
+            },
+            RData::PTR(ptr) => Record {
+                target: host(&ptr.0)?,
+                ..Record::default()
+            },
+            _ => return Err(Malformed::Message),
+        };
+        // A target of "." means that the service is not available.
+        if !record.target.is_empty() {
+            records.push(record);
         }
     }
-    Ok(response)
+    let code = packet.rcode().into();
+    Ok(Response { truncated, code, records })
+}
+
+fn asks_for(question: &Question, name: &str) -> bool {
+    dotted(&question.qname).eq_ignore_ascii_case(name.trim_end_matches('.').as_bytes())
+        && question.qtype == record_type(name).into()
+        && question.qclass == CLASS::IN.into()
 }
 
 /// Validates a host name. It ends up in URLs and lists, so it must not contain their delimiters.
-fn host(name: Vec<u8>) -> Result<String, Malformed> {
+fn host(name: &Name) -> Result<String, Malformed> {
+    let name = dotted(name);
     let is_valid = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte));
     String::from_utf8(name).ok().filter(|_| is_valid).ok_or(Malformed::Name)
 }
 
-struct Reader<'m> {
-    message: &'m [u8],
-    at: usize,
-}
-
-impl Reader<'_> {
-    fn skip(&mut self, count: usize) -> Result<(), Malformed> {
-        self.at += count;
-        if self.at > self.message.len() {
-            return Err(Malformed::Message);
-        }
-        Ok(())
-    }
-
-    fn read_u16(&mut self) -> Result<u16, Malformed> {
-        let bytes = self.message.get(self.at..self.at + 2).ok_or(Malformed::Message)?;
-        self.at += 2;
-        Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
-    }
-
-    /// Reads a name, with dots between its labels. Each compression pointer must lead further back than the previous
-    /// one, which rules out loops.
-    fn name(&mut self) -> Result<Vec<u8>, Malformed> {
-        let mut name = Vec::new();
-        let (mut at, mut segment_start) = (self.at, self.at);
-        let mut after = None;
-        loop {
-            let length = usize::from(*self.message.get(at).ok_or(Malformed::Message)?);
-            match length >> 6 {
-                0 if length == 0 => break,
-                0 => {
-                    let label = self.message.get(at + 1..at + 1 + length).ok_or(Malformed::Message)?;
-                    if !name.is_empty() {
-                        name.push(b'.');
-                    }
-                    name.extend_from_slice(label);
-                    at += 1 + length;
-                }
-                3 => {
-                    let low = *self.message.get(at + 1).ok_or(Malformed::Message)?;
-                    after.get_or_insert(at + 2);
-                    at = (length & 0x3f) << 8 | usize::from(low);
-                    if at >= segment_start {
-                        return Err(Malformed::Message);
-                    }
-                    segment_start = at;
-                }
-                _ => return Err(Malformed::Message),
-            }
-            if name.len() > MAX_NAME {
-                return Err(Malformed::Message);
-            }
-        }
-        self.at = after.unwrap_or(at + 1);
-        Ok(name)
-    }
+/// The labels as they are on the wire, with dots between them.
+fn dotted(name: &Name) -> Vec<u8> {
+    name.as_bytes().collect::<Vec<_>>().join(&b'.')
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const SRV: u16 = 33;
     const NAME: &str = "_etcd-server._tcp.Example.com";
 
     /// A response with these records. Each record's name is a pointer to the question.
@@ -249,6 +196,21 @@ mod tests {
         ] {
             assert_eq!(parse_response(&message(&[(SRV, data)]), 7, NAME), Err(error), "{data:?}");
         }
+    }
+
+    #[test]
+    fn accepts_a_truncated_response_that_ends_within_a_record() {
+        let mut cut = message(&[(SRV, b"\0\0\0\0\0\x01\x01a\0")]);
+        cut[2] |= 2;
+        cut.pop();
+        assert!(parse_response(&cut, 7, NAME).unwrap().truncated);
+        assert_eq!(parse_response(&cut, 7, "other"), Err(Malformed::Foreign));
+    }
+
+    #[test]
+    fn query_asks_for_recursion_and_advertises_its_size() {
+        let query = b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x02_a\x02b-\0\0\x21\0\x01\0\0\x29\x04\xd0\0\0\0\0\0\0";
+        assert_eq!(encode_query(7, "_a.b-.").unwrap(), query);
     }
 
     #[test]

@@ -18,11 +18,11 @@ const PORT: u16 = 53;
 const MAX_SERVERS: usize = 3;
 const MAX_SEARCH: usize = 6;
 /// The RCODEs of a definite result: NOERROR and NXDOMAIN.
-const OK: u8 = 0;
-const NO_SUCH_NAME: u8 = 3;
+const OK: u16 = 0;
+const NO_SUCH_NAME: u16 = 3;
 
 /// An SRV record. For a PTR record, only `target` is set.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     /// Lower values are preferred.
     pub priority: u16,
