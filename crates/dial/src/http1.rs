@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
@@ -43,20 +43,11 @@ pub enum SendError {
 
 impl From<legacy::Error> for SendError {
     fn from(error: legacy::Error) -> SendError {
-        // The outer errors say only "client error".
-        let mut cause: &(dyn Error + 'static) = &error;
-        while let Some(inner) = cause.source().filter(|_| !cause.is::<io::Error>()) {
-            cause = inner;
-        }
-        let copy = match cause.downcast_ref::<io::Error>() {
-            Some(cause) if let Some(number) = cause.raw_os_error() => io::Error::from_raw_os_error(number),
-            Some(cause) => io::Error::new(cause.kind(), crate::connect::reason(cause)),
-            None => io::Error::other(cause.to_string()),
-        };
+        let cause = root_cause(&error);
         if error.is_connect() {
-            SendError::Unsent(copy)
+            SendError::Unsent(cause)
         } else {
-            SendError::Lost(copy)
+            SendError::Lost(cause)
         }
     }
 }
@@ -64,6 +55,34 @@ impl From<legacy::Error> for SendError {
 impl From<SendError> for io::Error {
     fn from((SendError::Unsent(error) | SendError::Lost(error)): SendError) -> io::Error {
         error
+    }
+}
+
+/// A copy of the first I/O error in the chain of causes, or else of the last cause. hyper's outer errors say only
+/// "client error" or the like.
+fn root_cause(mut cause: &(dyn Error + 'static)) -> io::Error {
+    while let Some(inner) = cause.source().filter(|_| !cause.is::<io::Error>()) {
+        cause = inner;
+    }
+    match cause.downcast_ref::<io::Error>() {
+        Some(cause) if let Some(number) = cause.raw_os_error() => io::Error::from_raw_os_error(number),
+        Some(cause) => io::Error::new(cause.kind(), crate::connect::reason(cause)),
+        None => io::Error::other(cause.to_string()),
+    }
+}
+
+/// Reads an entire response body, and ignores its trailers.
+///
+/// # Errors
+/// The connection failed, or [`io::ErrorKind::FileTooLarge`] if the body has more than `limit` bytes.
+pub async fn read_body(body: Incoming, limit: usize) -> io::Result<Bytes> {
+    match Limited::new(body, limit).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            let message = format!("the response is larger than {limit} bytes");
+            Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
+        }
+        Err(error) => Err(root_cause(&*error)),
     }
 }
 

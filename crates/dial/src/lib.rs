@@ -9,7 +9,7 @@ mod tls;
 
 pub use connect::{ConnectionInfo, Connector, Io, PlainConnector, TlsConnector, dial, open};
 pub use endpoint::{Endpoint, EndpointError, Target};
-pub use http1::{ForwardProxy, Pool, SendError};
+pub use http1::{ForwardProxy, Pool, SendError, read_body};
 pub use net::dns::NoSuchHost;
 pub use net::keep_alive::enable_keep_alive;
 pub use net::{ProxyUse, connect, names_of, resolve, set_notice_handler};

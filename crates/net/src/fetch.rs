@@ -3,7 +3,6 @@
 //! The client never retries a request that may have been received, follows no redirects, and limits the response size.
 
 use std::collections::HashMap;
-use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +12,12 @@ use compat::url::Url;
 use dial::Pool;
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use http2::Body;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
 use super::dialler::Dialler;
+use crate::tls::failure_reason;
 
 /// Generous, because a response can list all keys of a lease.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -126,7 +125,7 @@ impl Client {
             .clone();
         pool.send(request(url, call)?)
             .await
-            .map_err(|error| connection_error(url, &io::Error::from(error)))
+            .map_err(|error| CallError::Connection(format!("{url}: {}", failure_reason(&error.into()))))
     }
 
     fn new_pool(&self, url: &Url) -> Arc<Pool<Body>> {
@@ -139,17 +138,16 @@ impl Client {
 
     async fn exchange(&self, url: &Url, call: &Call) -> Result<FullResponse, CallError> {
         let (head, incoming) = self.send(url, call).await?.into_parts();
-        let body = Limited::new(incoming, MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                CallError::Answer(format!("the response is larger than {MAX_RESPONSE_BYTES} bytes"))
-            } else {
-                CallError::Connection(explain(&*error))
-            }
-        })?;
+        let body = dial::read_body(incoming, MAX_RESPONSE_BYTES)
+            .await
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::FileTooLarge => CallError::Answer(error.to_string()),
+                _ => CallError::Connection(failure_reason(&error)),
+            })?;
         Ok(FullResponse {
             status: head.status,
             headers: head.headers,
-            body: body.to_bytes(),
+            body,
         })
     }
 }
@@ -167,20 +165,4 @@ fn request(url: &Url, call: &Call) -> Result<Request<Body>, CallError> {
         request.headers_mut().insert(header::HOST, host);
     }
     Ok(request)
-}
-
-fn connection_error(url: &Url, error: &(dyn Error + 'static)) -> CallError {
-    CallError::Connection(format!("{url}: {}", explain(error)))
-}
-
-/// Go's message for the first I/O error in the chain of causes, or else the error's own text.
-fn explain(error: &(dyn Error + 'static)) -> String {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if let Some(error) = error.downcast_ref::<io::Error>() {
-            return crate::tls::failure_reason(error);
-        }
-        cause = error.source();
-    }
-    error.to_string()
 }

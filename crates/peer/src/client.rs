@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use dial::Pool;
+use bytes::Bytes;
 pub(crate) use dial::SendError as Unanswered;
+use dial::{Pool, read_body};
 use http::response::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
-use hyper::body::Incoming;
 
 use crate::body::Body;
 use crate::deadlines::Deadlines;
@@ -34,33 +33,6 @@ pub(crate) async fn dial(
     let stream = dialled
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
     Ok(Deadlines::new(stream, idle_timeout, idle_timeout))
-}
-
-/// Returns the next chunk of a response body.
-async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>> {
-    use http_body::Body as _;
-    loop {
-        let frame = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *body).poll_frame(cx)).await?;
-        match frame.map(|frame| frame.into_data()) {
-            Ok(Ok(data)) => return Some(Ok(data)),
-            // Trailers are ignored.
-            Ok(Err(_)) => {}
-            Err(error) => return Some(Err(io::Error::other(error))),
-        }
-    }
-}
-
-/// Reads an entire response body, up to `limit` bytes.
-async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Bytes> {
-    let mut buffer = BytesMut::new();
-    while let Some(chunk) = next_chunk(&mut body).await {
-        let chunk = chunk?;
-        if buffer.len() + chunk.len() > limit {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the response is too large"));
-        }
-        buffer.extend_from_slice(&chunk);
-    }
-    Ok(buffer.freeze())
 }
 
 pub(crate) fn host(url: &PeerUrl) -> HeaderValue {
@@ -128,6 +100,6 @@ impl HttpClient {
             (url.clone(), Pool::new(1, connect))
         });
         let (head, body) = pool.send(request).await?.into_parts();
-        Ok((head, read_all(body, MAX_RESPONSE_BYTES).await.map_err(Unanswered::Lost)?))
+        Ok((head, read_body(body, MAX_RESPONSE_BYTES).await.map_err(Unanswered::Lost)?))
     }
 }
