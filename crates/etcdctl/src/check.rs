@@ -9,10 +9,10 @@ use api::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeReq
 use bytes::Bytes;
 use client::Client;
 use compat::strconv::quote;
+use etcdutl::Progress;
 
 use crate::exit::{ERROR, Exit, INPUT, UNSUPPORTED, error_text};
 use crate::kv::prefix_end;
-use crate::progress::Progress;
 use crate::settings::{Session, Settings};
 use crate::{Context, Run, print};
 
@@ -219,7 +219,7 @@ async fn perf(mut context: Context) -> Result<(), Exit> {
     let started = Instant::now();
     let target_throughput = workload.puts_per_second;
     let progress_task = tokio::spawn(async move {
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         loop {
             progress.show(|| format!("{} of {} seconds", started.elapsed().as_secs(), PERF_DURATION.as_secs()));
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -295,7 +295,7 @@ async fn datascale(mut context: Context) -> Result<(), Exit> {
     );
     let next = writers.next.clone();
     let progress_task = tokio::spawn(async move {
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         loop {
             progress.show(|| format!("{} of {puts} keys", next.load(Ordering::Relaxed).min(puts)));
             tokio::time::sleep(Duration::from_secs(1)).await;

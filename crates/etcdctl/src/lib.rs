@@ -29,7 +29,6 @@ mod metrics;
 mod mirror;
 mod print;
 mod program;
-mod progress;
 mod quota;
 mod replace;
 mod settings;

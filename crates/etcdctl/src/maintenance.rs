@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::{AlarmRequest, AlarmResponse, DefragmentRequest};
+use etcdutl::Progress;
 
 use crate::endpoint::{duration_text, endpoints};
 use crate::exit::{ERROR, Exit, error_text};
-use crate::progress::Progress;
 use crate::{Context, Run, print};
 
 pub(crate) const ALARM_LIST: Run = |context| Box::pin(alarm_list(context));
@@ -45,7 +45,7 @@ async fn defrag(mut context: Context) -> Result<(), Exit> {
     let mut failed = false;
     for (done, endpoint) in endpoints.iter().enumerate() {
         let client = context.without_default_timeout(session.client_for(endpoint)?);
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         progress.show(|| format!("defragmenting {endpoint} ({} of {})", done + 1, endpoints.len()));
         let started = Instant::now();
         let response = client.defragment(&DefragmentRequest {}).await;

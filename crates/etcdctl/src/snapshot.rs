@@ -16,12 +16,12 @@ use client::Client;
 use compat::cobra::Values;
 use compat::zap::{Level, field};
 use compat::{errno, output, sizes};
+use etcdutl::Progress;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
 use crate::endpoint::duration_text;
 use crate::exit::{ERROR, Exit, INTERRUPTED, error_text};
-use crate::progress::Progress;
 use crate::settings::{Settings, apply_environment};
 use crate::signals::{TERMINATION_SIGNALS, any_of};
 use crate::{Context, Run, lines, print};
@@ -176,7 +176,7 @@ async fn receive(client: &Client, senders: [mpsc::Sender<Bytes>; 2]) -> Result<(
         _ => failed(error.to_string()),
     };
     let mut chunks = client.snapshot().await.map_err(status)?;
-    let mut progress = Progress::new();
+    let mut progress = Progress::default();
     let (mut size, mut version) = (0, String::new());
     while let Some(message) = chunks.bytes().await.map_err(status)? {
         let undecodable = |error| failed(format!("failed to decode a message: {error}"));

@@ -43,6 +43,7 @@ pub use keys::Keys;
 pub use log::{log_line, log_nowhere};
 pub use migrate::migrate;
 pub use print::{Format, printable, shell_word};
+pub use progress::Progress;
 pub use recover::identity::{data_dir_identity, ends_with_removal};
 pub use recover::{Recover, RecoverOptions, recover};
 pub use restore::{Restore, restore, restore_backup};

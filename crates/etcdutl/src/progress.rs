@@ -1,42 +1,45 @@
 //! A progress line on stderr. It is shown only on a terminal.
 
-use std::io::{IsTerminal, Write, stderr};
+use std::io::{IsTerminal as _, stderr};
 use std::time::{Duration, Instant};
+
+use compat::output::to_stderr;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// A terminal line that is overwritten with each update, at most every 200 ms.
-pub(crate) struct Progress {
-    label: &'static str,
+/// A terminal line that is overwritten with each update.
+pub struct Progress {
     on_terminal: bool,
     last_shown: Option<Instant>,
 }
 
-impl Progress {
-    pub(crate) fn new(label: &'static str) -> Progress {
+impl Default for Progress {
+    fn default() -> Progress {
         Progress {
-            label,
             on_terminal: stderr().is_terminal(),
             last_shown: None,
         }
     }
+}
 
-    /// Shows `done` as a percentage of `total`.
-    pub(crate) fn show(&mut self, done: u64, total: u64) {
-        self.update(|| format!("{} %", done.saturating_mul(100) / total.max(1)));
+impl Progress {
+    /// Whether stderr is a terminal.
+    pub fn is_shown(&self) -> bool {
+        self.on_terminal
     }
 
-    /// Shows a number of bytes, for work whose total is unknown.
-    pub(crate) fn show_amount(&mut self, done: u64) {
-        self.update(|| compat::sizes::text(done));
-    }
-
-    fn update(&mut self, text: impl FnOnce() -> String) {
+    /// Updates the line, at most once per `INTERVAL`.
+    pub fn show(&mut self, text: impl FnOnce() -> String) {
         if !self.on_terminal || self.last_shown.is_some_and(|last_shown| last_shown.elapsed() < INTERVAL) {
             return;
         }
         self.last_shown = Some(Instant::now());
-        let _ = write!(stderr(), "\r\x1b[K{}: {}", self.label, text());
+        to_stderr(format!("\r\x1b[K{}", text()).as_bytes());
+    }
+
+    /// Shows `done` as a percentage of `total`.
+    pub(crate) fn show_percent(&mut self, label: &str, done: u64, total: u64) {
+        self.show(|| format!("{label}: {} %", done.saturating_mul(100) / total.max(1)));
     }
 }
 
@@ -44,7 +47,7 @@ impl Drop for Progress {
     /// Clears the line.
     fn drop(&mut self) {
         if self.last_shown.is_some() {
-            let _ = write!(stderr(), "\r\x1b[K");
+            to_stderr(b"\r\x1b[K");
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use hex::FromHex;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 
@@ -62,11 +63,10 @@ pub(super) fn percent_decode(text: &str) -> Cow<'_, str> {
             at += 1;
             continue;
         }
-        let digit = |i: usize| bytes.get(i).and_then(|b| char::from(*b).to_digit(16));
-        let (Some(high), Some(low)) = (digit(at + 1), digit(at + 2)) else {
+        let Some(Ok([byte])) = bytes.get(at + 1..at + 3).map(<[u8; 1]>::from_hex) else {
             return Cow::Borrowed(text);
         };
-        out.push((high * 16 + low) as u8);
+        out.push(byte);
         at += 3;
     }
     String::from_utf8(out).map_or(Cow::Borrowed(text), Cow::Owned)

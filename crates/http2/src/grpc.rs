@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
 use crate::{Code, Status};
 
@@ -242,41 +243,13 @@ pub(crate) fn format_timeout(timeout: Duration) -> String {
 
 /// Percent-encodes `grpc-message`. Printable ASCII other than `%` is unchanged.
 pub(crate) fn encode_message(message: &str) -> Vec<u8> {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let mut out = Vec::with_capacity(message.len());
-    for &byte in message.as_bytes() {
-        if (0x20..=0x7e).contains(&byte) && byte != b'%' {
-            out.push(byte);
-        } else {
-            out.extend_from_slice(&[b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(message, ESCAPED).to_string().into_bytes()
 }
 
 /// The inverse of `encode_message`. Invalid escapes are kept literally.
 pub(crate) fn decode_message(message: &[u8]) -> String {
-    let mut out = Vec::with_capacity(message.len());
-    let mut rest = message;
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        let decoded = match tail {
-            [high, low, ..] if byte == b'%' => hex(*high).zip(hex(*low)).map(|(high, low)| high << 4 | low),
-            _ => None,
-        };
-        match decoded {
-            Some(decoded) => {
-                out.push(decoded);
-                rest = &tail[2..];
-            }
-            None => out.push(byte),
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).map(|value| value as u8)
+    percent_decode(message).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

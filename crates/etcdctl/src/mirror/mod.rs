@@ -10,10 +10,10 @@ use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
 use client::{Client, ReadAhead, Watch};
 use dial::TlsFiles;
+use etcdutl::Progress;
 
 use crate::exit::{ERROR, Exit};
 use crate::kv::prefix_end;
-use crate::progress::Progress;
 use crate::settings::{Security, Settings, login};
 use crate::{Context, Run};
 use quota_key::QuotaKey;
@@ -70,7 +70,7 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
         is_following: false,
         operations: Vec::new(),
         copied: 0,
-        progress: Progress::new(),
+        progress: Progress::default(),
     };
     let next = match revision {
         // With `--rev`, replay the history from there instead of copying the current keys. As in etcd, 1 copies them.

@@ -104,9 +104,10 @@ fn push_kv(printer: &Printer, kv: &KeyValue, out: &mut Vec<u8>) {
 
 fn push_bytes(printer: &Printer, bytes: &[u8], out: &mut Vec<u8>) {
     if printer.hex {
-        bytes
-            .iter()
-            .for_each(|byte| out.extend_from_slice(format!("\\x{byte:02x}").as_bytes()));
+        for digits in hex::encode(bytes).as_bytes().chunks(2) {
+            out.extend_from_slice(b"\\x");
+            out.extend_from_slice(digits);
+        }
     } else {
         out.extend_from_slice(bytes);
     }

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb::*;
 use api::{Code, Error, Status};
 use client::Client;
+use etcdutl::Progress;
 
 use crate::cluster::{peer_urls, promote_at_any_endpoint, startup_settings};
 use crate::exit::{ERROR, Exit, error_text};
 use crate::print::{self, Format, member_id};
-use crate::progress::Progress;
 use crate::settings::Session;
 use crate::{Context, Run};
 
@@ -249,7 +249,7 @@ impl Replacement {
     /// Promotes the learner as soon as it has caught up, however long that takes.
     async fn promote(&self, id: u64) -> Result<(), Exit> {
         let client = self.client().with_timeout(Some(PROMOTION_TIMEOUT));
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         let mut last_state = "";
         loop {
             match promote_at_any_endpoint(&client, id).await {

@@ -182,7 +182,7 @@ impl Replay<'_> {
         let local = |error| Unreadable::Fatal(compat::errno::at_path("create", self.path, &error));
         let file = self.disk.open(self.path, OpenMode::CreateIfMissing(0o600)).map_err(local)?;
         file.set_len(0).map_err(local)?;
-        let (mut at, mut syncing, mut progress) = (0, 0, Progress::new("downloading the snapshot"));
+        let (mut at, mut syncing, mut progress) = (0, 0, Progress::default());
         download::snapshot(&self.selection.target, self.selection.history.name, snapshot, &mut |bytes| {
             let written = file.write_at(bytes, at);
             written.map_err(|error| std::io::Error::other(compat::errno::at_path("write", self.path, &error)))?;
@@ -191,7 +191,7 @@ impl Replay<'_> {
                 file.begin_sync(syncing, at - syncing);
                 syncing = at;
             }
-            progress.show_amount(at);
+            progress.show(|| format!("downloading the snapshot: {}", compat::sizes::text(at)));
             Ok(())
         })?;
         file.sync_data()
@@ -224,13 +224,13 @@ impl Replay<'_> {
             end,
             visit,
         };
-        let (from, mut progress) = (pass.index(), Progress::new("applying"));
+        let (from, mut progress) = (pass.index(), Progress::default());
         let (mut listing, mut corrupt, mut obstacle, mut relistings) = (history.clone(), Vec::new(), None, 0);
         while pass.index() < end {
             let (start, mut path) = (pass.index(), listing.path(pass.index()));
             path.retain(|object| object.first <= end);
             let stop = download::segments(target, history.name, &path, |object, segment| {
-                progress.show(pass.index() - from, end - from);
+                progress.show_percent("applying", pass.index() - from, end - from);
                 match segment {
                     Ok(segment) => pass.apply(object, &segment).map_or_else(ControlFlow::Break, ControlFlow::Continue),
                     Err(unreadable) => ControlFlow::Break(Stop::Unreadable(object.file.clone(), unreadable)),

@@ -80,7 +80,7 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
         }
         Unreadable::Fatal(text) => ControlFlow::Break(Failure::new(text)),
     };
-    let (mut done, mut progress) = (0, Progress::new("reading"));
+    let (mut done, mut progress) = (0, Progress::default());
     let all = (history.snapshots.len() + history.segments.len()) as u64;
     for snapshot in &history.snapshots {
         let read = download::snapshot(target, name, snapshot, &mut |_| Ok(()));
@@ -88,7 +88,7 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
             return Err(failure);
         }
         done += 1;
-        progress.show(done, all);
+        progress.show_percent("reading", done, all);
     }
     let (named, mut conflicts) = (named_hashes(history), BTreeSet::new());
     let contradicts = |point: &Point| {
@@ -99,7 +99,7 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
     let objects: Vec<&SegmentObject> = history.segments.iter().collect();
     let read = download::segments(target, name, &objects, |object, segment| {
         done += 1;
-        progress.show(done, all);
+        progress.show_percent("reading", done, all);
         match (segment, object.points()) {
             (Err(unreadable), _) => record(unreadable)?,
             (Ok(segment), Some([from, _])) => {

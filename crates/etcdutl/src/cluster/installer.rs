@@ -18,7 +18,7 @@ pub(crate) const FILES: [&str; 6] =
     ["ca.pem", "peer-ca.pem", "server-key.pem", "server.pem", "peer-key.pem", "peer.pem"];
 
 fn checksum(content: &[u8]) -> String {
-    Sha256::digest(content)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(content)[..8])
 }
 
 pub(crate) fn names(certificate: &Certificate) -> Vec<String> {

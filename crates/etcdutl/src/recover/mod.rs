@@ -76,8 +76,8 @@ pub(crate) struct SurvivingData {
 impl SurvivingData {
     /// Copies the database to the new file `path`, and applies the WAL's later entries to it.
     pub(crate) fn fetch(&self, disk: &DynDisk, path: &Path) -> Result<(), Failure> {
-        let (first, last, mut progress) = (self.plan.base.last.index, self.plan.last.index, Progress::new("applying"));
-        let mut show = |index| progress.show(index - first, last - first);
+        let (first, last, mut progress) = (self.plan.base.last.index, self.plan.last.index, Progress::default());
+        let mut show = |index| progress.show_percent("applying", index - first, last - first);
         self.plan.build(disk, path, last, &mut show).map_err(survivor::failure)
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[
     };
     thread::scope(|scope| {
         let hashing = scope.spawn(move || hash(to, to_hash.iter()).map_err(|error| failed("read", to, error)));
-        let mut progress = Progress::new("restoring");
+        let mut progress = Progress::default();
         let mut at = 0;
         while at < len {
             let chunk_len = COPY_CHUNK_BYTES.min(len - at);
@@ -32,7 +32,7 @@ pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[
             at += chunk_len;
             // The send fails only if the hashing thread has failed, which the join below reports.
             let _ = copied.send(at);
-            progress.show(at, len);
+            progress.show_percent("restoring", at, len);
         }
         drop(copied);
         hashing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -3,7 +3,6 @@
 use super::TlsError;
 use compat::errno;
 use rustls::pki_types::CertificateDer;
-use std::fmt::Write;
 use std::net::IpAddr;
 use std::path::Path;
 use x509::{Certificate, Refusal, Revoked};
@@ -48,11 +47,7 @@ pub(super) fn check_revoked(crl_file: &str, certificates: &[CertificateDer<'_>])
     for certificate in certificates {
         let certificate = Certificate::read(certificate).map_err(parse_error)?;
         if revoked.contains(&certificate) {
-            let serial = certificate.serial().iter().fold(String::new(), |mut text, byte| {
-                let _ = write!(text, "{byte:02x}");
-                text
-            });
-            return Err(TlsError::Revoked(serial));
+            return Err(TlsError::Revoked(hex::encode(certificate.serial())));
         }
     }
     Ok(())
