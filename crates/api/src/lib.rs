@@ -33,6 +33,12 @@ pub const STATE_HEADER: &str = "quorate-state";
 /// In the error of a follower that cannot forward a request with the caller's credentials.
 pub const ASK_THE_LEADER: &str = "send the request to the leader";
 
+/// Separates the error from the advice when a member tells the others why it failed to start.
+pub const NEXT_STEP: &str = " Next step: ";
+
+/// etcd's message for a login as a user that was created without a password.
+pub const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
+
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 

@@ -7,7 +7,7 @@ use compat::strconv::printable;
 
 use crate::evidence::PeerAccess;
 use crate::metrics::{DATABASE_BYTES, IN_USE_BYTES, QUOTA_BYTES, label};
-use crate::{Evidence, Probe, Read, Scrape, Status};
+use crate::{Evidence, FailureKind, Probe, Read, Scrape, Status};
 
 /// etcd records two round trips every 30 s, and the first two include its startup.
 const MIN_ROUND_TRIPS: f64 = 6.0;
@@ -89,19 +89,28 @@ impl Probe {
 
     /// Why the process at this endpoint has no running member, in its own words.
     pub(crate) fn waiting_reason(&self) -> Option<&str> {
-        self.errors.get("/metrics")?.strip_prefix(crate::evidence::WAITING)
+        let error = self.errors.get("/metrics")?;
+        if error.kind == FailureKind::Waiting {
+            Some(&error.detail)
+        } else {
+            None
+        }
+    }
+
+    /// Whether the request of this name has failed in this way.
+    pub fn has_failed(&self, request: &str, kind: FailureKind) -> bool {
+        self.errors.get(request).is_some_and(|error| error.kind == kind)
     }
 
     pub(crate) fn is_refused(&self) -> bool {
-        self.member_id().is_none() && self.failure().contains("connection refused")
+        self.member_id().is_none() && self.has_failed("Status", FailureKind::Refused)
     }
 
     pub(crate) fn failure(&self) -> String {
-        format!(
-            "{}: {}",
-            self.endpoint,
-            self.errors.get("Status").map_or("no response", String::as_str)
-        )
+        match self.errors.get("Status") {
+            Some(error) => format!("{}: {error}", self.endpoint),
+            None => format!("{}: no response", self.endpoint),
+        }
     }
 }
 

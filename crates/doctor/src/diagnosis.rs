@@ -25,6 +25,19 @@ pub struct Finding {
     pub member: String,
     pub evidence: String,
     pub advice: String,
+    #[serde(skip)]
+    pub(crate) cause: Cause,
+}
+
+/// What the rules know about the cause of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The finding itself names it.
+    Named,
+    /// The finding is a symptom, which an earlier finding may explain.
+    Earlier,
+    /// The finding is a symptom, and there is no earlier finding.
+    Unknown,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]

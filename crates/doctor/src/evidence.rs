@@ -6,11 +6,7 @@ use api::pb::quorate::{MemberInfo, ReportResponse, SpaceResponse, TrafficRow};
 use serde::{Deserialize, Serialize};
 
 use crate::Scrape;
-
-/// Begins the error of an HTTP request to a process that has no running member. Its reason follows.
-///
-/// Support bundles store this text, so it must not change.
-pub const WAITING: &str = "no member runs there yet: ";
+use crate::failure::{RequestError, stored_errors, stored_hash_error};
 
 const FORMAT: u64 = 1;
 
@@ -41,7 +37,8 @@ pub struct Evidence {
     /// Of the members that returned one.
     pub hashes: Vec<Hash>,
     /// Why another member returned none.
-    pub hash_error: String,
+    #[serde(flatten, with = "stored_hash_error")]
+    pub hash_error: Option<RequestError>,
     /// The `https` peer URLs, if the doctor has a client certificate.
     pub peer_ports: Vec<PeerPort>,
 }
@@ -91,8 +88,9 @@ pub struct Probe {
     pub endpoint: String,
     /// The ID of the member that advertises this endpoint, if any does.
     pub advertised_by: Option<String>,
-    /// Error messages, by the name of the failed request.
-    pub errors: BTreeMap<String, String>,
+    /// By the name of the failed request.
+    #[serde(flatten, with = "stored_errors")]
+    pub errors: BTreeMap<String, RequestError>,
     pub status: Option<Status>,
     /// `/metrics` at the start and at the end.
     pub scrapes: Vec<Scrape>,

@@ -13,6 +13,7 @@ mod cluster;
 mod details;
 mod diagnosis;
 mod evidence;
+mod failure;
 mod headline;
 mod margin;
 mod metrics;
@@ -27,8 +28,7 @@ pub use agreement::{HashPlan, plan_hashes};
 pub use certificates::{CertificateSummary, certificates};
 pub use details::member_details;
 pub use diagnosis::{Diagnosis, Finding, MemberSummary, Severity, diagnose};
-pub use evidence::{
-    Evidence, Hash, Identity, PeerAccess, PeerPort, Probe, Read, Status, WAITING, flags_of_command_line,
-};
+pub use evidence::{Evidence, Hash, Identity, PeerAccess, PeerPort, Probe, Read, Status, flags_of_command_line};
+pub use failure::{FailureKind, RequestError};
 pub use metrics::Scrape;
 pub use stopping::{STOP_WINDOW, StopRefusal, check_stop, inconclusive_failure};

@@ -2,6 +2,7 @@
 //!
 //! Only a voter that the doctor has proved to work counts, and only together with those that it is connected to.
 
+use crate::FailureKind;
 use crate::cluster::{Cluster, Member, State};
 use crate::headline::Headline;
 use crate::plan_hashes;
@@ -80,9 +81,10 @@ pub(crate) fn why_not_working(headline: &Headline<'_, '_>, member: &Member<'_>) 
     if !member.serves_reads() {
         return Some("served no linearizable read".to_owned());
     }
+    let hash_error = cluster.evidence.hash_error.as_ref();
+    let is_denied = hash_error.is_some_and(|error| error.kind == FailureKind::PermissionDenied);
     // A large etcd has no hash after a restart, and would never pass. Waiting does not grant a permission either.
-    let has_no_hashes = !matches!(plan_hashes(cluster.evidence), Ok(Some(_)))
-        || cluster.evidence.hash_error.contains("permission denied");
+    let has_no_hashes = !matches!(plan_hashes(cluster.evidence), Ok(Some(_))) || is_denied;
     missing_proof(cluster, member).into_iter().find_map(|gap| match gap {
         Gap::Hash if has_no_hashes => None,
         Gap::Hash => Some("returned no hash that could be compared".to_owned()),

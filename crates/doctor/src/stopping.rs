@@ -9,7 +9,7 @@ use crate::headline::Headline;
 use crate::margin::{has_linked_quorum, why_not_working};
 use crate::render::count;
 use crate::rules::{self, names};
-use crate::{Evidence, Probe, Severity};
+use crate::{Evidence, FailureKind, Probe, RequestError, Severity};
 
 /// How long to examine the cluster: three periods of the link heartbeats, and more than a dead link needs to time out.
 pub const STOP_WINDOW: Duration = Duration::from_millis(5300);
@@ -83,9 +83,9 @@ pub fn check_stop(evidence: &Evidence, stopping: &[String]) -> Result<String, St
 }
 
 /// Why an endpoint has not identified its member, unless that shows that no member runs there.
-pub fn inconclusive_failure(probe: &Probe) -> Option<&str> {
+pub fn inconclusive_failure(probe: &Probe) -> Option<&RequestError> {
     let failure = probe.errors.get("Status")?;
-    let has_no_socket = failure == "no such file or directory";
+    let has_no_socket = failure.kind == FailureKind::NoSocket;
     let has_no_member =
         probe.is_refused() || has_no_socket || probe.waiting_reason().is_some() || probe.is_intermediary();
     if has_no_member || probe.member_id().is_some() {

@@ -226,7 +226,7 @@ async fn query_members(context: &Context, session: &Session) -> Result<HashMap<S
             Err(error) if error.code == Code::PermissionDenied => {
                 Err(unknown("that and the usage need the root role".into()))
             }
-            Err(error) => Err(unknown(members.explain(&error))),
+            Err(error) => Err(unknown(members.explain(&error).to_string())),
         }
     };
     let listed = members.clients().await.into_iter().filter(|(name, _)| !name.is_empty());

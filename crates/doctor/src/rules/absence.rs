@@ -21,16 +21,16 @@ fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> Explanation {
     }
     let of_peers = fault(cluster.responding().filter_map(|other| other.dial_error(member)));
     let own = fault(member.errors.iter().map(String::as_str));
-    let is_specific = |fault: &&Fault| fault.has_response || fault.is_about_names();
+    let is_specific = |fault: &&Fault| fault.has_response() || fault.is_about_names();
     if let Some(fault) = of_peers.filter(is_specific) {
-        return Explanation::new(fault.meaning, fault.advice(Port::Peer));
+        return Explanation::new(fault.meaning(), fault.advice(Port::Peer));
     }
     // A process that exits during the examination also closes connections, which looks like a TLS or proxy fault. So
     // the doctor's own errors count only if nothing shows an exit.
     let has_exited =
         member.is_refused || of_peers.is_some_and(Fault::is_refusal) && member.accepts_connections.is_none();
     if !has_exited && let Some(fault) = own.filter(is_specific) {
-        return Explanation::new(fault.meaning, fault.advice(Port::Client));
+        return Explanation::new(fault.meaning(), fault.advice(Port::Client));
     }
     let (meaning, check) = match member.accepts_connections {
         _ if has_exited => (
@@ -75,7 +75,7 @@ const STALLED: &str = "Check the process with `top`: its state, its share of the
 /// What to check, if the connections to a member that does not respond fail for a reason that is not its absence.
 pub(super) fn obstacle(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Explanation> {
     let fault = fault(cluster.responding().filter_map(|other| other.dial_error(member)))?;
-    if fault.has_response || fault.is_about_names() {
+    if fault.has_response() || fault.is_about_names() {
         Some(why_absent(cluster, member))
     } else {
         None
@@ -92,7 +92,7 @@ pub(super) fn reason(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Strin
                 repeated_exits(cluster, member).unwrap_or_default()
             )
         }),
-        State::Partitioned => format!(" {}", peer_fault(cluster.responding(), member)?.meaning),
+        State::Partitioned => format!(" {}", peer_fault(cluster.responding(), member)?.meaning()),
         _ => return None,
     };
     Some(format!(" About {}:{meaning}", member.name))
@@ -190,7 +190,7 @@ fn down(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
     let silence = format!("It does not respond, and no other member hears from it{errors}.");
     if let Some(failure) = failed_start(cluster, member) {
         // Only the member has assessed its files.
-        if let Some((error, step)) = failure.rsplit_once(" Next step: ") {
+        if let Some((error, step)) = failure.rsplit_once(api::NEXT_STEP) {
             let has = if cluster.serves_reads() { "have a" } else { "have no" };
             let advice = format!("The other members {has} quorum. The member itself advises, for its own host: {step}");
             return warning("member-down", member, &(silence + error), &advice);
@@ -243,7 +243,7 @@ fn never_started(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
     let mut evidence = format!(
         "It was added with the peer URL {urls}, and has never joined{errors}.{}{}",
         peer_fault(cluster.responding(), member)
-            .map(|it| format!(" {}", it.meaning))
+            .map(|it| format!(" {}", it.meaning()))
             .unwrap_or_default(),
         if member.is_learner {
             " As a learner, it can keep another member from joining."
@@ -272,7 +272,7 @@ fn partitioned(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
     let fault = peer_fault(cluster.responding(), member);
     let evidence = format!(
         "It runs, but has no leader and receives no messages from the other members{errors}.{}{starting}",
-        fault.map(|fault| format!(" {}", fault.meaning)).unwrap_or_default()
+        fault.map(|fault| format!(" {}", fault.meaning())).unwrap_or_default()
     );
     let advice = format!(
         "{} Its peer URL is {urls}.",

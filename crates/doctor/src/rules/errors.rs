@@ -11,7 +11,7 @@ use super::{Findings, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::label;
 use crate::render::{size, time};
-use crate::{Finding, Probe};
+use crate::{Finding, Probe, Severity};
 
 /// Fewer failures of a new kind, or a smaller share, can be one client that stops.
 const MIN_FAILURES: f64 = 3.0;
@@ -286,24 +286,25 @@ pub(super) fn requests(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding
             }
             None => failures.filter(lasts).max_by_key(most),
         };
-        let (evidence, advice) = match (failure, failure.and_then(known)) {
-            (Some(failure), Some(KnownError { cause, advice, .. })) => {
-                (format!("{} {cause}", describe(failure)), (*advice).to_owned())
-            }
-            _ => {
-                let Counted { evidence, is_own, .. } = counted?;
-                let advice = match is_own {
-                    true => "Find the client that gets this error in the clients' logs.".to_owned(),
-                    false if is_known_to_fail(earlier, member) => return None,
-                    false => earlier.advice_for_symptom("read the errors in the clients' logs and the member's."),
-                };
-                (
-                    evidence + &failure.map(|failure| format!(" {}", describe(failure))).unwrap_or_default(),
-                    advice,
-                )
-            }
-        };
-        Some(warning("requests-fail", member, &evidence, &advice))
+        if let Some(failure) = failure
+            && let Some(KnownError { cause, advice, .. }) = known(failure)
+        {
+            let evidence = format!("{} {cause}", describe(failure));
+            return Some(warning("requests-fail", member, &evidence, advice));
+        }
+        let Counted { mut evidence, is_own, .. } = counted?;
+        if let Some(failure) = failure {
+            evidence += &format!(" {}", describe(failure));
+        }
+        if is_own {
+            let advice = "Find the client that gets this error in the clients' logs.";
+            Some(warning("requests-fail", member, &evidence, advice))
+        } else if is_known_to_fail(earlier, member) {
+            None
+        } else {
+            let check = "read the errors in the clients' logs and the member's.";
+            Some(earlier.symptom("requests-fail", Severity::Warning, Some(member), &evidence, check))
+        }
     };
     cluster.responding().filter_map(at).collect()
 }
@@ -313,7 +314,7 @@ pub(super) fn handshakes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let explain = |failure: &Failure| {
         let is_handshake = failure.method == "client-connection" && !failure.error.contains("certificate");
         let fault = fault([&*failure.error]).filter(|fault| is_handshake && fault.is_about_protocols())?;
-        recurs(failure, u64::MAX).then(|| (format!("{} {}", describe(failure), fault.meaning), fault))
+        recurs(failure, u64::MAX).then(|| (format!("{} {}", describe(failure), fault.meaning()), fault))
     };
     let at = |member| {
         let (evidence, fault) = failures(member).find_map(explain)?;

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::Finding;
+use super::finding;
 use crate::cluster::Member;
+use crate::diagnosis::Cause;
+use crate::{Finding, Severity};
 
 /// Each of these takes its member out of service or sets it apart from the others, so scripts need it by name.
 const NEVER_MERGED: [&str; 12] = [
@@ -20,7 +22,6 @@ const NEVER_MERGED: [&str; 12] = [
     "quota-not-enforced",
     "audit-gap",
 ];
-const NO_CAUSE: &str = "No rule knows the cause, so";
 
 #[derive(Default)]
 pub(crate) struct Findings {
@@ -42,12 +43,23 @@ impl Findings {
         self.subjects.iter().any(|(id, name)| ids.contains(id) && *name == member.name)
     }
 
-    /// The advice for a symptom, which is `check` unless an earlier finding may explain it.
-    pub(crate) fn advice_for_symptom(&self, check: &str) -> String {
-        if self.is_empty() {
-            format!("{NO_CAUSE} {check}")
+    /// A finding that describes only a symptom. It advises `check`, after the earlier findings if there are any.
+    pub(crate) fn symptom(
+        &self,
+        id: &'static str,
+        severity: Severity,
+        member: Option<&Member<'_>>,
+        evidence: &str,
+        check: &str,
+    ) -> Finding {
+        let (cause, advice) = if self.is_empty() {
+            (Cause::Unknown, format!("No rule knows the cause, so {check}"))
         } else {
-            format!("Fix the findings above. If that does not help, {check}")
+            (Cause::Earlier, format!("Fix the findings above. If that does not help, {check}"))
+        };
+        Finding {
+            cause,
+            ..finding(id, severity, member, evidence, &advice)
         }
     }
 
@@ -65,10 +77,6 @@ impl Findings {
         }
         self.list.extend(groups.into_iter().map(merge));
     }
-}
-
-pub(super) fn is_unexplained(finding: &Finding) -> bool {
-    finding.advice.starts_with(NO_CAUSE)
 }
 
 fn are_alike(a: &Finding, b: &Finding) -> bool {

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use api::pb::quorate::TrafficRow;
 
 use super::host::FSYNC;
-use super::{Findings, LARGE_PING, finding, findings, warning};
+use super::{Findings, LARGE_PING, finding, warning};
 use crate::cluster::{Cluster, Member};
+use crate::diagnosis::Cause;
 use crate::metrics::{APPLIED, COMMITTED, label};
 use crate::render::size;
 use crate::{Finding, Probe, Severity};
@@ -234,7 +235,7 @@ fn heaviest(cluster: &Cluster<'_>, is_affected: impl Fn(&Member<'_>) -> bool) ->
 
 /// The cause of what would otherwise be the first finding, if there is one.
 pub(super) fn cause(cluster: &Cluster<'_>, first: &Finding) -> Option<Finding> {
-    let is_unexplained = findings::is_unexplained(first);
+    let is_unexplained = first.cause == Cause::Unknown;
     let is_affected = |member: &Member<'_>| match first.id {
         "cpu-starved" => cores(member) >= BUSY_CORES,
         "slow-link" | "packet-loss" => ["received", "sent"].iter().any(|it| client_bytes(member, it) >= HEAVY_BYTES),

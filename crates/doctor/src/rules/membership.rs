@@ -21,11 +21,12 @@ const BESIDE_RIVAL: &str = "Another cluster serves at one of its addresses, and 
 /// Why no endpoint can be examined, and what to check.
 fn why_unreachable(cluster: &Cluster<'_>) -> Explanation {
     let probes = &cluster.evidence.probes;
-    let errors = probes.iter().filter_map(|probe| probe.errors.get("Status").map(String::as_str));
+    let errors = probes.iter().filter_map(|probe| probe.errors.get("Status"));
+    let errors = errors.map(|error| error.detail.as_str());
     let accepts = |answer| probes.iter().any(|probe| probe.accepts_connections == Some(answer));
     match fault(errors) {
-        Some(fault) if fault.has_response || !accepts(true) => {
-            Explanation::new(fault.meaning, fault.advice(Port::Client))
+        Some(fault) if fault.has_response() || !accepts(true) => {
+            Explanation::new(fault.meaning(), fault.advice(Port::Client))
         }
         _ if probes.iter().filter(|probe| probe.accepts_connections == Some(true)).count() > 1 => Explanation::new(
             "Several members accept connections and respond to none, as etcd does until it has reached a quorum. So they \

@@ -27,6 +27,7 @@ mod symptoms;
 use compat::strconv::printable;
 
 use crate::cluster::{Cluster, Member, State};
+use crate::diagnosis::Cause;
 use crate::{Finding, Severity};
 
 pub(crate) use connections::is_local;
@@ -156,6 +157,7 @@ fn finding(id: &'static str, severity: Severity, member: Option<&Member<'_>>, ev
         member: member.map(|member| member.name.clone()).unwrap_or_default(),
         evidence: printable(evidence),
         advice: printable(advice),
+        cause: Cause::Named,
     }
 }
 
@@ -235,15 +237,17 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
         return vec![format!("everything{heard} ({reason}). Add a URL that reaches it to --endpoints.")];
     }
     let Some(probe) = member.probes.first() else { return Vec::new() };
-    let error = |request: &str| member.probes.iter().map(|probe| probe.errors.get(request)).min().flatten();
+    let error_at = |probe: &crate::Probe, request: &str| probe.errors.get(request).map(ToString::to_string);
+    // `None` if the request succeeded at any of its endpoints.
+    let error = |request: &str| member.probes.iter().map(|probe| error_at(probe, request)).min().flatten();
     let mut gaps = Vec::new();
     if member.is_learner {
         gaps.push("its hash and linearizable reads, which a learner does not serve.".to_owned());
     }
     if member.window().is_none() {
         let reason = error("/metrics")
-            .or(probe.errors.get("/metrics"))
-            .map_or("no response", String::as_str);
+            .or_else(|| error_at(probe, "/metrics"))
+            .unwrap_or_else(|| "no response".to_owned());
         gaps.push(format!(
             "most rules, for lack of /metrics ({reason}). Add its metrics URL to --endpoints."
         ));

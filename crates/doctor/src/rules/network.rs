@@ -37,7 +37,7 @@ pub(super) fn peer_fault<'c, 'e: 'c>(
         rejections.extend([member, other].into_iter().filter_map(|it| it.rejected_handshake("peer")));
     }
     let dialled = fault(errors.iter().copied())?;
-    if !dialled.has_response {
+    if !dialled.has_response() {
         return Some(dialled);
     }
     let rejections = rejections.iter().map(|failure| &*failure.error);
@@ -112,7 +112,7 @@ fn failing_links_to(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Findin
             " That URL leads each member to its own host.".to_owned(),
             "Register a URL that the others reach, with `etcdctl member update ID --peer-urls=URL`.",
         ),
-        Some(fault) => (format!(" {}", fault.meaning), fault.advice(Port::Peer)),
+        Some(fault) => (format!(" {}", fault.meaning()), fault.advice(Port::Peer)),
         None => (
             String::new(),
             "Check firewalls, DNS and peer certificates for that URL, with `curl -v PEER-URL/version` on the hosts that fail.",

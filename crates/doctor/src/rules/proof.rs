@@ -90,7 +90,7 @@ fn why_unreached(member: &Member<'_>) -> Option<Explanation> {
             "Compare its --listen-client-urls with its --advertise-client-urls.",
         ));
     }
-    Some(Explanation::new(fault.meaning, fault.advice(Port::Client)))
+    Some(Explanation::new(fault.meaning(), fault.advice(Port::Client)))
 }
 
 pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
@@ -125,9 +125,9 @@ pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
 
 pub(super) fn unverified(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const ROOT: &str = "Run the doctor with client URLs and, if authentication is on, the role root.";
-    let reason = match &*cluster.evidence.hash_error {
-        "" => String::new(),
-        error => format!(" ({error})"),
+    let reason = match &cluster.evidence.hash_error {
+        None => String::new(),
+        Some(error) => format!(" ({error})"),
     };
     let by_hand = "At a quiet time, `etcdctl endpoint hashkv --cluster -w table` compares them.";
     let no_hash = match crate::plan_hashes(cluster.evidence) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::pb::quorate::Failure;
 
-use super::connections::{Port, fault, is_local};
+use super::connections::{Fault, Port, fault, is_local};
 use super::{Findings, finding, names, warning};
 use crate::cluster::{Cluster, MIN_REJECTIONS, Member};
 use crate::evidence::SHARED_FLAGS;
@@ -171,10 +171,7 @@ fn rejections_at(cluster: &Cluster<'_>, member: &Member<'_>, listener: &str, id:
         "TLS handshakes of {listener}s have failed {when}, because {cause}.{}{}{}",
         last.unwrap_or_default(),
         dialled.as_deref().unwrap_or_default(),
-        found
-            .and_then(|it| it.meaning.split_once(": "))
-            .map(|(_, why)| format!(" So {why}"))
-            .unwrap_or_default()
+        found.and_then(Fault::reason).map(|why| format!(" So {why}.")).unwrap_or_default()
     );
     let port = if listener == "peer" { Port::Peer } else { Port::Client };
     let advice = match found {

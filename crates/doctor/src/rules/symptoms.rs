@@ -1,7 +1,7 @@
 //! What clients experience, whatever the cause.
 
 use super::membership::NO_QUORUM;
-use super::{Findings, LARGE_PING, finding, names, warning};
+use super::{Findings, LARGE_PING, names};
 use crate::cluster::{Cluster, Member, State};
 use crate::metrics::{COMMITTED, REVISION, label};
 use crate::render::time;
@@ -44,19 +44,17 @@ pub(super) fn writes(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> 
     let is_leader_stuck = cluster
         .leader()
         .is_none_or(|leader| stuck.iter().any(|member| member.id == leader.id));
-    let advice = earlier.advice_for_symptom(&format!(
-        "check that large packets pass between the members in both directions: {LARGE_PING}."
-    ));
+    let check = format!("check that large packets pass between the members in both directions: {LARGE_PING}.");
     if stuck.is_empty() || earlier.has(&NO_QUORUM) {
         Vec::new()
     } else if !has_progress && (is_leader_stuck || stuck.len() >= cluster.quorum()) {
         let evidence = format!("Writes waited or failed at {}, and none was applied anywhere.", names(stuck));
-        vec![finding("writes-stalled", Severity::Critical, None, &evidence, &advice)]
+        vec![earlier.symptom("writes-stalled", Severity::Critical, None, &evidence, &check)]
     } else {
         let evidence = "Writes waited or failed there, and it applied none.";
         stuck
             .iter()
-            .map(|member| warning("writes-fail", member, evidence, &advice))
+            .map(|member| earlier.symptom("writes-fail", Severity::Warning, Some(member), evidence, &check))
             .collect()
     }
 }
@@ -72,14 +70,9 @@ pub(super) fn reads(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
             return None;
         }
         let error = member.read_error()?;
-        let advice = earlier.advice_for_symptom("read its log, and check its links to the other members.");
-        Some(finding(
-            "reads-fail",
-            severity,
-            Some(member),
-            &format!("A linearizable read failed: {error}."),
-            &advice,
-        ))
+        let evidence = format!("A linearizable read failed: {error}.");
+        let check = "read its log, and check its links to the other members.";
+        Some(earlier.symptom("reads-fail", severity, Some(member), &evidence, check))
     };
     if earlier.has(&NO_QUORUM) {
         return Vec::new();
@@ -134,14 +127,10 @@ pub(super) fn slowness(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding
         let fastest = reads.filter(|read| read.error.is_empty()).map(|read| read.took_us).min()? as f64 / 1e6;
         (fastest > SLOW_SECONDS).then(|| format!("The fastest linearizable read took {}.", time(fastest)))
     };
-    let advice = earlier.advice_for_symptom("look for heavy clients with `etcdctl top`, and at the host's load.");
+    let check = "look for heavy clients with `etcdctl top`, and at the host's load.";
     let describe = |member: &Member<'_>| {
-        Some(warning(
-            "requests-slow",
-            member,
-            &of_clients(member).or_else(|| waiting_calls(member)).or_else(|| own(member))?,
-            &advice,
-        ))
+        let evidence = of_clients(member).or_else(|| waiting_calls(member)).or_else(|| own(member))?;
+        Some(earlier.symptom("requests-slow", Severity::Warning, Some(member), &evidence, check))
     };
     let members = cluster.responding().filter(|member| !is_known_to_fail(earlier, member));
     members.filter_map(describe).collect()

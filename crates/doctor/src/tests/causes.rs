@@ -97,7 +97,7 @@ fn a_new_peer_url_cannot_be_registered_without_a_quorum() {
 fn a_closed_grpc_connection_is_explained() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
-    let error = "connection lost: the peer closed the connection".to_owned();
+    let error = RequestError::from_message("connection lost: the peer closed the connection");
     evidence.probes[2].errors.insert("Status".to_owned(), error);
     assert_first(&evidence, "member-unknown", "a proxy whose member is down");
 }
@@ -177,8 +177,7 @@ fn a_waiting_process_is_quoted() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
     evidence.probes[2].accepts_connections = Some(true);
-    // Not the constant, because saved bundles have this prefix.
-    let error = "no member runs there yet: waiting to join a cluster: no room".to_owned();
+    let error = RequestError::from_bundle("no member runs there yet: waiting to join a cluster: no room", None);
     evidence.probes[2].errors.insert("/metrics".to_owned(), error);
     assert_first(&evidence, "member-waiting", "waiting to join a cluster: no room");
 }
@@ -195,8 +194,11 @@ fn voters_that_are_starting_need_no_recovery() {
     assert!(advice(&evidence).contains("etcdutl recover"));
     for id in [2, 3] {
         evidence.probes[id - 1].errors = [
-            ("Status".to_owned(), "no response in time".to_owned()),
-            ("/metrics".to_owned(), format!("{}opening the database", crate::evidence::WAITING)),
+            ("Status".to_owned(), RequestError::timeout()),
+            (
+                "/metrics".to_owned(),
+                RequestError::new(FailureKind::Waiting, "opening the database"),
+            ),
         ]
         .into();
         let advice = advice(&evidence);
@@ -214,9 +216,7 @@ fn a_running_member_that_waits_is_quoted() {
 #[test]
 fn a_frozen_process_is_told_from_a_host_that_is_gone() {
     let mut evidence = healthy();
-    evidence.probes[2]
-        .errors
-        .insert("Status".to_owned(), "no response in time".to_owned());
+    evidence.probes[2].errors.insert("Status".to_owned(), RequestError::timeout());
     let mut is_heard = evidence.clone();
     kill(&mut evidence, 3);
     evidence.probes[2].accepts_connections = Some(false);
@@ -439,9 +439,7 @@ fn calls_of_any_method_are_slow_if_they_queue() {
 #[test]
 fn the_doctors_own_login_is_slow_and_not_a_failure() {
     let mut evidence = healthy();
-    evidence.probes[1]
-        .errors
-        .insert("Authenticate".to_owned(), "no response in time".to_owned());
+    evidence.probes[1].errors.insert("Authenticate".to_owned(), RequestError::timeout());
     let series =
         r#"grpc_server_handled_total{grpc_code="Unknown",grpc_method="Authenticate",grpc_service="etcdserverpb.Auth"}"#;
     set(&mut evidence, 2, series, [5.0, 6.0]);

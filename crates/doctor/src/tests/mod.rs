@@ -115,7 +115,7 @@ fn kill(evidence: &mut Evidence, id: usize) {
     evidence.probes[id - 1]
         .errors
         .entry("Status".to_owned())
-        .or_insert("connection refused".to_owned());
+        .or_insert(RequestError::from_message("connection refused"));
     set(
         evidence,
         1,
@@ -355,7 +355,9 @@ fn names_cannot_control_the_terminal_or_enter_a_command() {
     let mut evidence = healthy();
     evidence.members[2].name = "\x1b[2J`reboot`\n".to_owned();
     evidence.members[2].peer_urls = vec!["http://a;reboot".to_owned()];
-    evidence.probes[2].errors.insert("Status".to_owned(), "\u{9b}\u{202e}".to_owned());
+    evidence.probes[2]
+        .errors
+        .insert("Status".to_owned(), RequestError::other("\u{9b}\u{202e}"));
     kill(&mut evidence, 3);
     let diagnosis = diagnose(&evidence);
     assert!(

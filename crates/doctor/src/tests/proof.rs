@@ -12,7 +12,9 @@ fn no_part_of_the_proof_may_be_missing() {
         |evidence| evidence.hashes[1].compact_revision = 5,
         |evidence| {
             evidence.probes[1].scrapes.pop();
-            evidence.probes[1].errors.insert("/metrics".to_owned(), "HTTP 500".to_owned());
+            evidence.probes[1]
+                .errors
+                .insert("/metrics".to_owned(), RequestError::other("HTTP 500"));
         },
     ];
     for remove in removals {

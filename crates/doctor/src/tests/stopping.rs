@@ -84,11 +84,11 @@ fn older_etcd_proves_its_links_by_their_heartbeats() {
 #[test]
 fn only_some_failures_show_that_no_member_runs_at_an_endpoint() {
     let failed = |error: &str| Probe {
-        errors: [("Status".to_owned(), error.to_owned())].into(),
+        errors: [("Status".to_owned(), RequestError::from_bundle(error, None))].into(),
         ..Probe::default()
     };
     for error in ["no response in time", "connection reset by peer"] {
-        assert_eq!(inconclusive_failure(&failed(error)), Some(error));
+        assert_eq!(inconclusive_failure(&failed(error)).unwrap().to_string(), error);
     }
     // A member that exits removes its Unix socket.
     for error in ["connection refused", "no such file or directory"] {
@@ -96,7 +96,7 @@ fn only_some_failures_show_that_no_member_runs_at_an_endpoint() {
     }
 
     let mut joining = failed("no response in time");
-    let reason = format!("{}waiting to join a cluster", crate::evidence::WAITING);
+    let reason = RequestError::new(FailureKind::Waiting, "waiting to join a cluster");
     joining.errors.insert("/metrics".to_owned(), reason);
     assert_eq!(inconclusive_failure(&joining), None);
     assert_eq!(inconclusive_failure(&healthy().probes[0]), None);

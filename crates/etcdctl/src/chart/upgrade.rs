@@ -253,7 +253,7 @@ async fn check_password(settings: &Settings, is_forced: bool) -> Result<(), Exit
     let has_root = async || client.user_get(&AuthUserGetRequest { name: name.clone() }).await.is_ok();
     match client.login(name, password).await {
         Err(error) if error.is(Error::AuthFailed) => Err(Exit::new(ERROR, WRONG_PASSWORD)),
-        Err(error) if error.message.contains("no password user") => Err(Exit::new(ERROR, NO_PASSWORD)),
+        Err(error) if error.message.contains(api::NO_PASSWORD_USER) => Err(Exit::new(ERROR, NO_PASSWORD)),
         Err(error) if error.is(Error::AuthNotEnabled) && !is_forced && has_root().await => {
             Err(Exit::new(ERROR, EARLIER_ROOT))
         }

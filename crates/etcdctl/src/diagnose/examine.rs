@@ -11,10 +11,10 @@ use api::pb::quorate::{
 };
 use api::{ClusterId, Code, MemberId};
 use client::Client;
-use doctor::{Evidence, Probe, Scrape, Status};
+use doctor::{Evidence, FailureKind, Probe, RequestError, Scrape, Status};
 use futures_util::future::join_all;
 
-use super::members::{Candidate, Connection, Members, NO_RESPONSE, or_by_http};
+use super::members::{Candidate, Connection, Members, or_by_http};
 use super::responders::{self, Responders};
 use super::{peer_ports, verify};
 use crate::exit::Exit;
@@ -100,7 +100,7 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
                 }
             }
             Err(reason) => Probe {
-                errors: [("Status".to_owned(), reason.clone())].into(),
+                errors: [("Status".to_owned(), RequestError::other(reason))].into(),
                 ..Probe::default()
             },
         };
@@ -117,13 +117,13 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
         // The probes take that long anyway, so an unreachable peer port delays nothing.
         peer_ports::try_all(members, &list, window)
     );
-    let complete = async |((mut probe, reads), endpoint): ((Probe, _), &Candidate)| {
-        probe.reads = reads;
+    let complete = async |((mut probe, reads), endpoint): ((Probe, verify::Reads), &Candidate)| {
+        probe.reads = reads.list;
         if let Ok(connection) = &endpoint.connection {
-            verify::read_by_http(connection, &mut probe).await;
+            verify::read_by_http(connection, &mut probe, reads.last_failure).await;
         }
         if members.has_login_timed_out() {
-            probe.errors.insert("Authenticate".to_owned(), NO_RESPONSE.to_owned());
+            probe.errors.insert("Authenticate".to_owned(), RequestError::timeout());
         }
         probe.attribute();
         probe
@@ -142,7 +142,7 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
 
 /// Whether it responds to trivial requests, but too slowly for the metrics, which would show why.
 fn is_overloaded(probe: &Probe) -> bool {
-    !probe.response_times_us.is_empty() && probe.errors.get("/metrics").is_some_and(|error| error == NO_RESPONSE)
+    !probe.response_times_us.is_empty() && probe.has_failed("/metrics", FailureKind::Timeout)
 }
 
 /// Adds who causes the traffic. Sampling costs each request a lock, so it is only for findings that need it.
@@ -186,11 +186,7 @@ struct Examination<'c> {
     started: Instant,
     /// Set if an endpoint responded at first, and then stopped responding.
     is_interrupted: &'c Cell<bool>,
-    errors: RefCell<BTreeMap<String, String>>,
-}
-
-fn is_tls_error(error: &str) -> bool {
-    !error.starts_with(doctor::WAITING) && ["tls: ", "x509: ", "fatal alert"].iter().any(|mark| error.contains(mark))
+    errors: RefCell<BTreeMap<String, RequestError>>,
 }
 
 impl Examination<'_> {
@@ -235,7 +231,7 @@ impl Examination<'_> {
         } else if self.is_grpc_silent() {
             // A member without a quorum holds gRPC connections before their handshake, but not the doctor's HTTP ones.
             let of_http = self.errors.borrow().get("/metrics").cloned();
-            match of_http.filter(|error| is_tls_error(error)) {
+            match of_http.filter(|error| error.kind == FailureKind::Tls) {
                 Some(error) => drop(self.errors.borrow_mut().insert("Status".to_owned(), error)),
                 None => probe.accepts_connections = self.connection.accepts_connections().await,
             }
@@ -245,10 +241,13 @@ impl Examination<'_> {
     }
 
     fn is_grpc_silent(&self) -> bool {
-        self.errors.borrow().get("Status").is_some_and(|error| error == NO_RESPONSE)
+        self.errors
+            .borrow()
+            .get("Status")
+            .is_some_and(|error| error.kind == FailureKind::Timeout)
     }
 
-    fn record_error<T>(&self, request: &str, result: Result<T, String>) -> Option<T> {
+    fn record_error<T>(&self, request: &str, result: Result<T, RequestError>) -> Option<T> {
         result
             .map_err(|reason| self.errors.borrow_mut().insert(request.to_owned(), reason))
             .ok()
@@ -292,7 +291,7 @@ impl Examination<'_> {
         };
         let body = self.record_error("/metrics", or_by_http(call, self.connection.get_body("/metrics")).await)?;
         let scrape = Scrape::parse(&String::from_utf8_lossy(&body), self.started.elapsed().as_millis() as u64);
-        self.record_error("/metrics", scrape.ok_or_else(|| "not the metrics of a member".to_owned()))
+        self.record_error("/metrics", scrape.ok_or_else(|| RequestError::other("not the metrics of a member")))
     }
 
     async fn space(&self) -> Option<SpaceResponse> {
@@ -309,7 +308,7 @@ impl Examination<'_> {
 
     async fn report(&self) -> Option<ReportResponse> {
         let report = match self.is_grpc_silent() {
-            true => self.record_error("Report", Err(NO_RESPONSE.to_owned())),
+            true => self.record_error("Report", Err(RequestError::timeout())),
             false => self.record_call_error("Report", self.connection.client.report(&ReportRequest {}).await),
         };
         match report {

@@ -13,6 +13,7 @@ use api::{ClusterId, Code, Error, MemberId, STARTING_MARK, Status};
 use bytes::Bytes;
 use client::Client;
 use dial::Connector as _;
+use doctor::{FailureKind, RequestError};
 use futures_util::future::{Either, join_all, select, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Limited};
@@ -30,7 +31,6 @@ const GRACE: Duration = Duration::from_millis(150);
 const MAX_BODY_BYTES: usize = 32 << 20;
 /// How long a gRPC call runs before HTTP is tried too.
 const HTTP_DELAY: Duration = Duration::from_millis(500);
-pub(crate) const NO_RESPONSE: &str = "no response in time";
 
 pub(crate) struct Members {
     settings: Settings,
@@ -73,24 +73,18 @@ pub(crate) struct Connection {
     timeout: Duration,
 }
 
-/// Describes a failed call for an operator, without gRPC's wrapping.
-pub(crate) fn explain(error: &Status) -> String {
-    let transport = error
-        .message
-        .split_once("transport: ")
-        .map(|(_, reason)| reason.trim_end_matches('"'));
-    match (error.code, transport) {
-        (_, Some(reason)) => reason
-            .rsplit(": connect: ")
-            .next()
-            .unwrap_or(reason)
-            .replace("Error while dialing: ", ""),
-        _ if error.message.contains("close_notify") => {
-            "the connection was closed; the port may serve only gRPC".to_owned()
-        }
-        (Code::DeadlineExceeded, _) => NO_RESPONSE.to_owned(),
-        (Code::Unimplemented, _) => "not supported by etcd, earlier releases or a metrics URL".to_owned(),
-        _ => error.message.to_string(),
+/// Classifies a failed call, and describes it for an operator, without gRPC's wrapping.
+pub(crate) fn explain(error: &Status) -> RequestError {
+    if let Some((_, reason)) = error.message.split_once("transport: ") {
+        let reason = reason.trim_end_matches('"');
+        let reason = reason.rsplit(": connect: ").next().unwrap_or(reason);
+        return RequestError::from_message(&reason.replace("Error while dialing: ", ""));
+    }
+    match error.code {
+        _ if error.message.contains("close_notify") => RequestError::closed(),
+        Code::DeadlineExceeded => RequestError::timeout(),
+        Code::Unimplemented => RequestError::other("not supported by etcd, earlier releases or a metrics URL"),
+        _ => RequestError::from_message(&error.message),
     }
 }
 
@@ -98,8 +92,8 @@ pub(crate) fn explain(error: &Status) -> String {
 /// to HTTP.
 pub(crate) async fn or_by_http<T>(
     call: impl Future<Output = Option<T>>,
-    request: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+    request: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
     let (mut call, mut request) = (pin!(call), pin!(request));
     match tokio::time::timeout(HTTP_DELAY, &mut call).await {
         Ok(Some(response)) => Ok(response),
@@ -114,7 +108,7 @@ pub(crate) async fn or_by_http<T>(
 
 impl Connection {
     /// The response to a GET, whatever its status.
-    pub(crate) async fn get(&self, path: &str) -> Result<http::Response<Bytes>, String> {
+    pub(crate) async fn get(&self, path: &str) -> Result<http::Response<Bytes>, RequestError> {
         // etcd ignores the query.
         let target = if path.contains('?') {
             path.to_owned()
@@ -123,39 +117,33 @@ impl Connection {
         };
         let fetch = async {
             let request = http::Request::get(target).header("host", self.endpoint.authority());
-            let request = request.body(String::new()).map_err(|error| error.to_string())?;
+            let request = request.body(String::new()).map_err(RequestError::other)?;
             let response = self.http.send(request).await;
             let (head, body) = response
                 .map_err(|error| explain(&Status::new(Code::Unavailable, error.to_string())))?
                 .into_parts();
-            let body = Limited::new(body, MAX_BODY_BYTES)
-                .collect()
-                .await
-                .map_err(|error| error.to_string())?;
+            let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(RequestError::other)?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
         tokio::time::timeout(self.timeout, fetch)
             .await
-            .unwrap_or_else(|_| Err(NO_RESPONSE.to_owned()))
+            .unwrap_or_else(|_| Err(RequestError::timeout()))
     }
 
-    pub(crate) async fn get_body(&self, path: &str) -> Result<Bytes, String> {
+    pub(crate) async fn get_body(&self, path: &str) -> Result<Bytes, RequestError> {
         let response = self.get(path).await?;
         if response.status().is_success() {
             Ok(response.into_body())
         } else if response.headers().contains_key(api::STATE_HEADER) {
-            Err(format!(
-                "{}{}",
-                doctor::WAITING,
-                String::from_utf8_lossy(response.body()).trim_end()
-            ))
+            let reason = String::from_utf8_lossy(response.body());
+            Err(RequestError::new(FailureKind::Waiting, reason.trim_end()))
         } else {
-            Err(format!("HTTP {}", response.status()))
+            Err(RequestError::other(format!("HTTP {}", response.status())))
         }
     }
 
-    pub(crate) async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
-        serde_json::from_slice(&self.get_body(path).await?).map_err(|error| error.to_string())
+    pub(crate) async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, RequestError> {
+        serde_json::from_slice(&self.get_body(path).await?).map_err(RequestError::other)
     }
 
     /// The kernel accepts connections for a process that does not run, but not for a host that is off.
@@ -221,9 +209,11 @@ impl Members {
     }
 
     /// As [`explain`], but reports the login error if that is why the call had no user.
-    pub(crate) fn explain(&self, error: &Status) -> String {
+    pub(crate) fn explain(&self, error: &Status) -> RequestError {
         match &*self.login.borrow() {
-            Some(Err(cause)) if error.is(Error::UserEmpty) => format!("cannot log in: {}", explain(cause)),
+            Some(Err(cause)) if error.is(Error::UserEmpty) => {
+                RequestError::other(format!("cannot log in: {}", explain(cause)))
+            }
             _ => explain(error),
         }
     }
@@ -310,7 +300,7 @@ impl Members {
         }
     }
 
-    async fn list_at(&self, connection: Rc<Connection>) -> Result<MemberList, String> {
+    async fn list_at(&self, connection: Rc<Connection>) -> Result<MemberList, RequestError> {
         let listed = async {
             self.log_in(&connection.client).await;
             connection.client.member_list(&MemberListRequest { linearizable: false }).await
@@ -414,7 +404,7 @@ impl Members {
         let status = client
             .status(&StatusRequest {})
             .await
-            .map_err(|error| failed(&self.explain(&error)))?;
+            .map_err(|error| failed(&self.explain(&error).to_string()))?;
         let header = status.header.unwrap_or_default();
         if !cluster_id.is_empty() && ClusterId(header.cluster_id).to_string() != cluster_id {
             return Err(failed("it belongs to another cluster"));

@@ -45,7 +45,8 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
             None
         };
         let (subject, verdict) = if let Some(failure) = failure {
-            let reason = format!("the member at the endpoint is unknown ({})", compat::strconv::printable(failure));
+            let failure = compat::strconv::printable(&failure.to_string());
+            let reason = format!("the member at the endpoint is unknown ({failure})");
             ("the member".to_owned(), Err(StopRefusal::NotNow(reason)))
         } else {
             if std::mem::take(&mut lacks_own_name) {
@@ -84,7 +85,7 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
 /// The login failed.
 pub(crate) async fn examine_with_current_list(members: &mut Members) -> Result<Evidence, Exit> {
     let mut evidence = examine::examine_patiently(members, doctor::STOP_WINDOW).await?;
-    if !evidence.hash_error.is_empty() {
+    if evidence.hash_error.is_some() {
         members.hashes.take();
     }
     let is_current = |probe: &&doctor::Probe| {

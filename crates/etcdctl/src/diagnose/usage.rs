@@ -245,7 +245,7 @@ pub(crate) async fn sample(members: &Members, query: &Query) -> Result<Usage, St
                     .map(|(start, end)| (start, end, started.elapsed().as_secs_f64())),
             ))
         };
-        sampled.await.map_err(|error: api::Status| named(explain(&error)))
+        sampled.await.map_err(|error: api::Status| named(explain(&error).to_string()))
     };
     let (mut traffic, mut space, mut uncounted) = (Vec::new(), None, Vec::new());
     for result in join_all(clients.iter().map(sample_member)).await {

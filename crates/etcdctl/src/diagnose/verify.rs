@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::{HashKvRequest, RangeRequest};
 use api::{Code, Error, MemberId};
-use doctor::{Evidence, Hash, HashPlan, Probe, Read};
+use doctor::{Evidence, FailureKind, Hash, HashPlan, Probe, Read, RequestError};
 use futures_util::future::join_all;
 
 use super::members::{Candidate, Connection, Members, explain};
@@ -17,22 +17,34 @@ const HASH_LIFETIME: Duration = Duration::from_secs(60);
 const HASHED_BYTES_PER_SECOND: u64 = 50 << 20;
 
 /// The last hashes: when they were taken, of which members, and the result for each.
-pub(crate) type HashCache = RefCell<Option<(Instant, Vec<String>, Vec<Result<Hash, String>>)>>;
+pub(crate) type HashCache = RefCell<Option<(Instant, Vec<String>, Vec<Result<Hash, RequestError>>)>>;
 
-/// Two reads at each endpoint. The second round follows the first, so it can return no older revision.
-pub(crate) async fn read_twice(endpoints: &[Candidate]) -> Vec<Vec<Read>> {
-    let at = async |endpoint: &Candidate| read(endpoint.connection.as_ref().ok()?).await;
-    let first = join_all(endpoints.iter().map(at)).await;
-    let second = join_all(endpoints.iter().map(at)).await;
-    first
-        .into_iter()
-        .zip(second)
-        .map(|(first, second)| first.into_iter().chain(second).collect())
-        .collect()
+/// The linearizable reads at one endpoint.
+#[derive(Default)]
+pub(crate) struct Reads {
+    pub list: Vec<Read>,
+    /// How the last read of the list failed, if it did.
+    pub last_failure: Option<FailureKind>,
 }
 
-/// `None` if the refusal says nothing about the member's health.
-async fn read(connection: &Connection) -> Option<Read> {
+/// Two reads at each endpoint. The second round follows the first, so it can return no older revision.
+pub(crate) async fn read_twice(endpoints: &[Candidate]) -> Vec<Reads> {
+    let at = async |endpoint: &Candidate| read(endpoint.connection.as_ref().ok()?).await;
+    let mut all: Vec<Reads> = endpoints.iter().map(|_| Reads::default()).collect();
+    for _ in 0..2 {
+        let round = join_all(endpoints.iter().map(at)).await;
+        for (reads, result) in all.iter_mut().zip(round) {
+            if let Some((read, failure)) = result {
+                reads.list.push(read);
+                reads.last_failure = failure;
+            }
+        }
+    }
+    all
+}
+
+/// One read, and how it failed if it did. `None` if the refusal says nothing about the member's health.
+async fn read(connection: &Connection) -> Option<(Read, Option<FailureKind>)> {
     // For a single key, a leasing proxy would write.
     let request = RangeRequest {
         key: "health".into(),
@@ -42,6 +54,7 @@ async fn read(connection: &Connection) -> Option<Read> {
     };
     let started = Instant::now();
     let mut read = Read::default();
+    let mut failure = None;
     match connection.client.range(&request).await {
         Ok(response) => {
             let header = response.header?;
@@ -51,16 +64,22 @@ async fn read(connection: &Connection) -> Option<Read> {
         Err(error) if matches!(error.code, Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented) => {
             return None;
         }
-        Err(error) => read.error = explain(&error),
+        Err(error) => {
+            let error = explain(&error);
+            read.error = error.to_string();
+            failure = Some(error.kind);
+        }
     }
     read.took_us = started.elapsed().as_micros() as u64;
-    Some(read)
+    Some((read, failure))
 }
 
 /// Without gRPC or permission, `/health` makes the member itself read.
-pub(crate) async fn read_by_http(connection: &Connection, probe: &mut Probe) {
-    let has_verdict = |read: &Read| probe.status.is_some() || read.error.is_empty() || read.error.contains("in time");
-    if probe.member_id().is_none() || probe.reads.last().is_some_and(has_verdict) {
+pub(crate) async fn read_by_http(connection: &Connection, probe: &mut Probe, last_failure: Option<FailureKind>) {
+    // At a port that does not serve gRPC, an immediate error says nothing about the member.
+    let is_conclusive = probe.status.is_some() || matches!(last_failure, None | Some(FailureKind::Timeout));
+    let has_verdict = !probe.reads.is_empty() && is_conclusive;
+    if probe.member_id().is_none() || has_verdict {
         return;
     }
     let started = Instant::now();
@@ -71,7 +90,7 @@ pub(crate) async fn read_by_http(connection: &Connection, probe: &mut Probe) {
     {
         Ok(200) => Some(String::new()),
         Ok(503) => Some("/health reports a failure".to_owned()),
-        Err(reason) if reason.contains("in time") => Some(reason),
+        Err(error) if error.kind == FailureKind::Timeout => Some(error.to_string()),
         _ => None,
     };
     probe.reads = Vec::from_iter(error.map(|error| Read {
@@ -86,7 +105,7 @@ pub(crate) async fn add_hashes(members: &Members, endpoints: &[Candidate], evide
     let plan = match doctor::plan_hashes(evidence) {
         Ok(Some(plan)) => plan,
         Ok(None) => return,
-        Err(reason) => return evidence.hash_error = reason.to_owned(),
+        Err(reason) => return evidence.hash_error = Some(RequestError::other(reason)),
     };
     let is_fresh = |(at, ids, _): &(Instant, Vec<String>, _)| at.elapsed() < HASH_LIFETIME && *ids == plan.members;
     let (at, ids, results) = match members.hashes.take().filter(is_fresh) {
@@ -98,8 +117,9 @@ pub(crate) async fn add_hashes(members: &Members, endpoints: &[Candidate], evide
                     .filter(|(_, probe)| probe.reads.last().is_some_and(|read| read.member == *id) && !probe.is_proxy);
                 let (endpoint, _) = own
                     .min_by_key(|(_, probe)| probe.is_intermediary())
-                    .ok_or("only a proxy reaches it")?;
-                hash(members, endpoint.connection.as_ref()?, &plan, revision).await
+                    .ok_or_else(|| RequestError::other("only a proxy reaches it"))?;
+                let connection = endpoint.connection.as_ref().map_err(RequestError::other)?;
+                hash(members, connection, &plan, revision).await
             };
             let ask = async |revision| join_all(plan.members.iter().map(|id| of_member(id, revision))).await;
             let mut results = ask(plan.revision).await;
@@ -113,11 +133,16 @@ pub(crate) async fn add_hashes(members: &Members, endpoints: &[Candidate], evide
         }
     };
     evidence.hashes = results.iter().flatten().cloned().collect();
-    evidence.hash_error = results.iter().find_map(|result| result.clone().err()).unwrap_or_default();
+    evidence.hash_error = results.iter().find_map(|result| result.clone().err());
     members.hashes.replace(Some((at, ids, results)));
 }
 
-async fn hash(members: &Members, connection: &Connection, plan: &HashPlan, revision: i64) -> Result<Hash, String> {
+async fn hash(
+    members: &Members,
+    connection: &Connection,
+    plan: &HashPlan,
+    revision: i64,
+) -> Result<Hash, RequestError> {
     let timeout = members.timeout() + Duration::from_secs((plan.scanned_bytes / HASHED_BYTES_PER_SECOND).min(600));
     let response = connection
         .client
