@@ -3,6 +3,8 @@
 //! Raft entries carry no time, so the uploader records marks. Each mark states how precise it is, and where the clock
 //! stepped. A time that the marks cannot resolve is refused, never approximated.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 /// A restore to a time may miss writes acknowledged up to this many milliseconds before it.
@@ -10,7 +12,7 @@ pub const MARK_RESOLUTION: u64 = 2000;
 
 /// The entries after the previous mark, through `index`, were applied by `time`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Fields", into = "Fields")]
+#[serde(from = "StoredMark", into = "StoredMark")]
 pub struct Mark {
     /// Milliseconds since 1970.
     pub time: u64,
@@ -24,10 +26,11 @@ pub struct Mark {
     pub steps: Vec<(u64, u64)>,
 }
 
-type Fields = (u64, Option<u64>, u64, Option<i64>, Vec<(u64, u64)>);
+/// A segment stores each mark as a JSON array of its fields, in this order.
+type StoredMark = (u64, Option<u64>, u64, Option<i64>, Vec<(u64, u64)>);
 
-impl From<Fields> for Mark {
-    fn from((time, window, index, revision, steps): Fields) -> Mark {
+impl From<StoredMark> for Mark {
+    fn from((time, window, index, revision, steps): StoredMark) -> Mark {
         Mark {
             time,
             window,
@@ -38,8 +41,8 @@ impl From<Fields> for Mark {
     }
 }
 
-impl From<Mark> for Fields {
-    fn from(mark: Mark) -> Fields {
+impl From<Mark> for StoredMark {
+    fn from(mark: Mark) -> StoredMark {
         (mark.time, mark.window, mark.index, mark.revision, mark.steps)
     }
 }
@@ -47,37 +50,62 @@ impl From<Mark> for Fields {
 impl Mark {
     /// Format 1 records no precision, so its times are taken as exact.
     pub fn of_format_1(time: u64, index: u64) -> Mark {
-        (time, Some(0), index, None, Vec::new()).into()
+        Mark {
+            time,
+            window: Some(0),
+            index,
+            revision: None,
+            steps: Vec::new(),
+        }
     }
 
     /// Every wall clock reading in it.
     pub(crate) fn times(&self) -> impl Iterator<Item = u64> {
         self.steps.iter().flat_map(|(from, to)| [*from, *to]).chain([self.time])
     }
+
+    /// The earliest time at which a client can have seen one of this mark's entries acknowledged.
+    fn earliest_acknowledgement(&self) -> u64 {
+        match self.window {
+            Some(window) => self.time.saturating_sub(window),
+            None => 0,
+        }
+    }
 }
 
-/// Appends the next segment's marks. Another uploader may have written it, with another clock: where the two
-/// disagree, the time between their marks is treated as a clock step, so that it matches no request.
+/// Appends the next segment's marks, without those for entries that `marks` already covers.
+///
+/// Another member may have uploaded that segment, and its clock may differ. Then nothing is known about the time between
+/// the two members' marks. It is recorded as a clock step, so that a restore to such a time is refused.
 pub fn append_mark(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
-    let Some(last) = marks.last() else { return marks.extend(next) };
-    let known = next.partition_point(|mark| mark.index <= last.index);
-    let own_previous = next.drain(..known).next_back();
-    match (own_previous, next.first_mut()) {
-        (Some(previous), Some(first)) if previous.index == last.index => {
-            let step = (previous.time.abs_diff(last.time) > MARK_RESOLUTION).then_some((last.time, previous.time));
-            first.steps.splice(..0, step);
+    if let Some(last) = marks.last() {
+        let covered = next.partition_point(|mark| mark.index <= last.index);
+        let previous = next.drain(..covered).next_back();
+        if let Some(previous) = previous
+            && let Some(first) = next.first_mut()
+        {
+            record_clock_difference(last, &previous, first);
         }
-        // `first` also covers the entry at `last`, so both clocks have dated that entry.
-        (Some(_), Some(first)) => {
-            let window = first.window.unwrap_or(u64::MAX);
-            let earliest = first.time.saturating_sub(window).saturating_sub(MARK_RESOLUTION);
-            if !first.steps.is_empty() || last.time < earliest {
-                first.steps = vec![(last.time, first.time)];
-            }
-        }
-        _ => {}
     }
     marks.extend(next);
+}
+
+/// Adds a step to `first`, the first new mark, if its uploader's clock disagrees with the clock of `last`, the last mark
+/// so far. `previous` is the mark before `first` in its own segment.
+fn record_clock_difference(last: &Mark, previous: &Mark, first: &mut Mark) {
+    if previous.index == last.index {
+        // Both uploaders have a mark for the same entry, so the two times should be equal.
+        if previous.time.abs_diff(last.time) > MARK_RESOLUTION {
+            first.steps.insert(0, (last.time, previous.time));
+        }
+        return;
+    }
+    // `first` also covers the entry of `last`, so the time of `last` should not be before the window of `first`. If
+    // `first` has steps, it is unknown whether they came before or after that entry.
+    let is_before_window = last.time < first.earliest_acknowledgement().saturating_sub(MARK_RESOLUTION);
+    if is_before_window || !first.steps.is_empty() {
+        first.steps = vec![(last.time, first.time)];
+    }
 }
 
 /// The clock showed the wanted time between two marks.
@@ -96,27 +124,47 @@ pub fn find_mark(marks: &[Mark], time: u64) -> Vec<Match> {
     let mut matches = Vec::new();
     let mut start = marks.first().map_or(0, |mark| mark.time);
     for (before, after) in marks.iter().zip(marks.iter().skip(1)) {
-        let mut spans = Vec::new();
-        for (from, to) in &after.steps {
-            spans.push(start..*from);
-            start = *to;
+        if let Some(elapsed) = elapsed_since(time, &clock_spans(start, after)) {
+            // The state at `time` is that of `before`, unless an entry of `after` was already acknowledged. The window
+            // rules that out if it begins after `time`. A window within the resolution is accepted as exact.
+            let is_certain = after.window.is_some_and(|window| window <= elapsed || window <= MARK_RESOLUTION);
+            matches.push(Match {
+                before: before.clone(),
+                after: Some(after.clone()),
+                is_certain,
+            });
         }
-        spans.push(start..after.time);
-        // Clocks of two uploaders differ slightly. That is not a clock that was set back.
+        // The clocks of two uploaders differ slightly, so a mark can be a little earlier than the one before it. That
+        // is not a clock that was set back, and must not make a time match twice.
         let is_skew = after.time < start && start - after.time <= MARK_RESOLUTION;
-        start = if is_skew { start } else { after.time };
-        let Some(at) = spans.iter().rposition(|span| span.contains(&time)) else {
-            continue;
-        };
-        let later = spans[at + 1..].iter().map(|span| span.end.saturating_sub(span.start));
-        let until_mark = later.fold(spans[at].end - time, u64::saturating_add);
-        matches.push(Match {
-            before: before.clone(),
-            after: Some(after.clone()),
-            is_certain: after.window.is_some_and(|window| window <= MARK_RESOLUTION.max(until_mark)),
-        });
+        if !is_skew {
+            start = after.time;
+        }
     }
     matches
+}
+
+/// The times that the clock showed from `start` until the mark, in the order in which it showed them. Each step of the
+/// clock ends one span and begins the next.
+fn clock_spans(mut start: u64, mark: &Mark) -> Vec<Range<u64>> {
+    let mut spans = Vec::new();
+    for &(from, to) in &mark.steps {
+        spans.push(start..from);
+        start = to;
+    }
+    spans.push(start..mark.time);
+    spans
+}
+
+/// The milliseconds that passed between the last moment at which the clock showed `time` and the end of the spans.
+/// `None` if it never showed that time.
+fn elapsed_since(time: u64, spans: &[Range<u64>]) -> Option<u64> {
+    let at = spans.iter().rposition(|span| span.contains(&time))?;
+    let mut elapsed = spans[at].end - time;
+    for later in &spans[at + 1..] {
+        elapsed = elapsed.saturating_add(later.end.saturating_sub(later.start));
+    }
+    Some(elapsed)
 }
 
 #[cfg(test)]
@@ -125,7 +173,13 @@ mod tests {
 
     fn mark(second: u64, window: Option<u64>, index: u64, steps: &[(u64, u64)]) -> Mark {
         let steps = steps.iter().map(|(from, to)| (from * 1000, to * 1000)).collect();
-        (second * 1000, window, index, Some(index as i64), steps).into()
+        Mark {
+            time: second * 1000,
+            window,
+            index,
+            revision: Some(index as i64),
+            steps,
+        }
     }
 
     fn found(marks: &[Mark], second: u64) -> Vec<(u64, bool)> {
