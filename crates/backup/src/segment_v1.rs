@@ -8,7 +8,7 @@ use std::fmt;
 
 use api::pb::raftpb::Entry;
 use prost::Message;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use crate::LogName;
@@ -20,7 +20,8 @@ const CRC_BYTES: usize = 4;
 /// A wall clock time in milliseconds since 1970, and the index up to which entries were applied by then.
 pub(crate) type Mark = (u64, u64);
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 struct Header {
     cluster: u64,
     first: u64,
@@ -28,7 +29,7 @@ struct Header {
     times: Vec<Mark>,
 }
 
-/// Builds a segment.
+/// Computes the name that a segment with given entries has, by which a member recognizes its own old history.
 #[derive(Clone, Debug)]
 pub struct Draft {
     first: u64,
@@ -60,23 +61,6 @@ impl Draft {
             last: self.last,
             digest: digest(&self.body),
         }
-    }
-
-    /// Encodes the file.
-    pub fn to_bytes(&self, cluster: u64, times: Vec<Mark>) -> Vec<u8> {
-        let header = Header {
-            cluster,
-            first: self.first,
-            last: self.last,
-            times,
-        };
-        let mut out = FORMAT.to_vec();
-        serde_json::to_writer(&mut out, &header).expect("the header serializes to JSON");
-        out.push(b'\n');
-        out.extend_from_slice(&self.body);
-        let crc = crc32c::crc32c(&out);
-        out.extend_from_slice(&crc.to_le_bytes());
-        out
     }
 }
 
@@ -204,11 +188,28 @@ mod tests {
         draft
     }
 
+    /// The file as earlier releases wrote it.
+    fn file(draft: &Draft, cluster: u64, times: Vec<Mark>) -> Vec<u8> {
+        let header = Header {
+            cluster,
+            first: draft.first,
+            last: draft.last,
+            times,
+        };
+        let mut out = FORMAT.to_vec();
+        serde_json::to_writer(&mut out, &header).expect("the header serializes to JSON");
+        out.push(b'\n');
+        out.extend_from_slice(&draft.body);
+        let crc = crc32c::crc32c(&out);
+        out.extend_from_slice(&crc.to_le_bytes());
+        out
+    }
+
     #[test]
     fn segments_round_trip() {
         let draft = draft();
         let name = draft.name();
-        let segment = SegmentV1::read(&name, &draft.to_bytes(5, vec![(1000, 7), (2000, 9)])).unwrap();
+        let segment = SegmentV1::read(&name, &file(&draft, 5, vec![(1000, 7), (2000, 9)])).unwrap();
         assert_eq!((segment.cluster, segment.entries.len()), (5, 3));
         assert_eq!(segment.times, [(1000, 7), (2000, 9)]);
         // The name does not depend on the times, which differ between members.
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn any_corruption_is_detected() {
         let draft = draft();
-        let (name, intact) = (draft.name(), draft.to_bytes(5, vec![(1000, 9)]));
+        let (name, intact) = (draft.name(), file(&draft, 5, vec![(1000, 9)]));
         for at in 0..intact.len() {
             let mut changed = intact.clone();
             changed[at] ^= 0x10;
@@ -236,6 +237,6 @@ mod tests {
             index: Some(u64::MAX),
             ..Entry::default()
         });
-        assert!(SegmentV1::read(&draft.name(), &draft.to_bytes(5, Vec::new())).is_err());
+        assert!(SegmentV1::read(&draft.name(), &file(&draft, 5, Vec::new())).is_err());
     }
 }

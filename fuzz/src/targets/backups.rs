@@ -80,6 +80,19 @@ fn marks(from: u64, count: u64) -> Vec<Mark> {
     (from..=from + count).step_by(2).map(mark).collect()
 }
 
+/// A segment as earlier releases wrote it. The product only reads this format.
+fn file_of_format_1(name: &LogName, entries: &[Entry], times: &[(u64, u64)]) -> Vec<u8> {
+    let header = serde_json::json!({"cluster": HISTORY.id, "first": name.first, "last": name.last, "times": times});
+    let mut file = format!("quorate log 1\n{header}\n").into_bytes();
+    for entry in entries {
+        file.extend((entry.encoded_len() as u32).to_le_bytes());
+        file.extend(entry.encode_to_vec());
+    }
+    let checksum = crc32c::crc32c(&file);
+    file.extend(checksum.to_le_bytes());
+    file
+}
+
 /// The segments of both formats that hold `count` entries after the index `from`.
 fn written(from: u64, count: u64) -> [Written; 2] {
     let current = Segment {
@@ -88,7 +101,7 @@ fn written(from: u64, count: u64) -> [Written; 2] {
     };
     let mut draft = Draft::new(from + 1);
     current.entries.iter().for_each(|entry| draft.push(entry));
-    let times = current.marks.iter().map(|mark| (mark.time, mark.index)).collect();
+    let times: Vec<_> = current.marks.iter().map(|mark| (mark.time, mark.index)).collect();
     let earlier = Segment {
         marks: current.marks.iter().map(|mark| Mark::of_format_1(mark.time, mark.index)).collect(),
         entries: current.entries.clone(),
@@ -97,7 +110,7 @@ fn written(from: u64, count: u64) -> [Written; 2] {
     [
         Written {
             object: parse_segment_name(&draft.name().to_string()).expect("a segment's name"),
-            file: draft.to_bytes(HISTORY.id, times),
+            file: file_of_format_1(&draft.name(), &current.entries, &times),
             segment: earlier,
         },
         Written {
