@@ -2,7 +2,7 @@
 
 use world::cold;
 
-use crate::checksums::{self, Position};
+use crate::checksums::{self, Position, Values};
 use crate::leaves::{Fetcher, Leaf};
 use crate::{BackendError, ReadView, RecordSum, RevisionKey, Value};
 
@@ -68,7 +68,7 @@ impl<'v> KeyReader<'v> {
                 .as_mut()
                 .and_then(|after| after.take(MAX_FORWARD_STEPS as usize).find(is_wanted));
             let entry = near.or_else(|| after.insert(checks.sums.table.from(position)).next().filter(is_wanted));
-            key.with_bytes(|key| checks.compare(entry, value.map(|value| (key, value)), false))?;
+            key.with_bytes(|key| checks.compare(entry, value.map(|value| (key, value)), Values::MustMatch))?;
         }
         Ok(value.map(Value::Stored))
     }

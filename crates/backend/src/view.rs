@@ -8,7 +8,7 @@ use api::{RaftIndex, Term};
 use bytes::Bytes;
 use world::cold;
 
-use crate::checksums::{Checks, Position};
+use crate::checksums::{Checks, Position, Values};
 use crate::pending::{Epoch, EpochView};
 use crate::schema;
 use crate::{BackendError, Bucket, KeyReader, RevisionKey};
@@ -196,7 +196,7 @@ impl ReadView {
                 .filter(|(key, _)| to.is_empty() || *key < to);
             if let Some((checks, entries)) = &mut expected {
                 let entry = entries.next().filter(|entry| entry.position.key().with_bytes(is_inside));
-                checks.compare(entry, found, false)?;
+                checks.compare(entry, found, Values::MustMatch)?;
             }
             let Some((key, value)) = found else { break };
             let is_deleted = deletes && RevisionKey::parse(key).is_some_and(|k| self.deleted(k));

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bolt::{Bounds, Content, Element, ImageSlice, Layout};
 
-use super::{Checks, Digest, Position, SMALL_BUCKETS_DIFFER, small_sum};
+use super::{Checks, Digest, Position, SMALL_BUCKETS_DIFFER, Values, small_sum};
 use crate::{BackendError, Bucket, ReadView, RevisionKey, open};
 
 /// Compares the tree with the checksums.
@@ -67,7 +67,7 @@ impl Content for Comparison {
         let (checks, first) = (checks_of(&self.view)?, Position::of(RevisionKey::parse(key).unwrap_or_default()));
         let mut entries = checks.sums.table.from(first);
         for element in elements {
-            checks.compare(entries.next(), Some(*element), false)?;
+            checks.compare(entries.next(), Some(*element), Values::MustMatch)?;
         }
         Ok(Revisions {
             first: Some(first.0),

@@ -7,7 +7,7 @@ use world::DiskFile;
 use super::frame::{Frame, Reader};
 use super::rewrite::Rewrite;
 use super::table::{Entries, Entry, Position, Table};
-use super::{Checks, Checksums};
+use super::{Checks, Checksums, Values};
 use crate::{BackendError, RevisionKey};
 
 /// What startup knows of a revision.
@@ -73,7 +73,7 @@ impl<'s> Scan<'s> {
             }
         }
         let expected = self.expected.next();
-        if let Err(error) = self.checks.compare(expected, Some((key, value)), true) {
+        if let Err(error) = self.checks.compare(expected, Some((key, value)), Values::MayDiffer) {
             let in_place = expected.filter(|entry| entry.position.key().with_bytes(|expected| expected == key));
             record = Record::Outline(in_place.and_then(|entry| self.stored_outline(entry)).ok_or(error)?);
         }
@@ -115,7 +115,7 @@ impl<'s> Scan<'s> {
     /// The newest revisions are missing.
     pub(crate) fn finish(mut self) -> Result<(Table, Option<Rewrite>), BackendError> {
         if !self.is_partial {
-            self.checks.compare(self.expected.next(), None, true)?;
+            self.checks.compare(self.expected.next(), None, Values::MayDiffer)?;
         }
         Ok((self.table.changed(&self.batch, &[]), self.rewrite))
     }
