@@ -97,6 +97,11 @@ impl Probe {
         }
     }
 
+    /// The Quorate release that responded, such as `0.4.0`, if its metrics name it.
+    pub fn quorate_release(&self) -> Option<&str> {
+        self.scrapes.last()?.label("quorate_build_info", "version")
+    }
+
     /// Whether the request of this name has failed in this way.
     pub fn has_failed(&self, request: &str, kind: FailureKind) -> bool {
         self.errors.get(request).is_some_and(|error| error.kind == kind)
@@ -283,15 +288,12 @@ impl<'e> Member<'e> {
             .or_else(|| self.scrapes().last()?.label("etcd_server_version", "server_version"))
     }
 
-    /// Quorate's own version and commit, or `None` for etcd and for a member without metrics.
+    /// Quorate's own version and commit, or `None` if the metrics do not name them.
     pub(crate) fn quorate_version(&self) -> Option<String> {
         let scrape = self.scrapes().last()?;
-        let label = |name| scrape.label("quorate_build_info", name);
-        match (label("version"), label("commit")) {
-            (Some(version), Some(commit)) => Some(format!("{version}+{commit}")),
-            // Only that release lacks the metric.
-            _ => self.is_quorate().then(|| "0.1.0".to_owned()),
-        }
+        let version = scrape.label("quorate_build_info", "version")?;
+        let commit = scrape.label("quorate_build_info", "commit")?;
+        Some(format!("{version}+{commit}"))
     }
 
     /// In seconds.

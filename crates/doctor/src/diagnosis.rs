@@ -49,7 +49,7 @@ pub struct MemberSummary {
     pub state: &'static str,
     /// The implementation, and the etcd version that it reports.
     pub version: String,
-    /// Quorate's own version, with the commit from 0.2.0 on. `None` for etcd and for a member without metrics.
+    /// Quorate's own version and commit. `None` for etcd, and if the metrics are missing or do not name them.
     pub quorate_version: Option<String>,
     /// Committed entries that it has not applied.
     pub lag: Option<u64>,

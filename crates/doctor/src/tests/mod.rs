@@ -420,7 +420,7 @@ fn quorate_builds_are_compared_only_where_the_metrics_name_them() {
     for scrape in &mut equal.probes[2].scrapes {
         scrape.series.retain(|series, _| !series.starts_with("quorate_build_info"));
     }
-    assert_eq!(diagnose(&equal).members[2].quorate_version.as_deref(), Some("0.1.0"));
+    assert_eq!(diagnose(&equal).members[2].quorate_version, None);
     assert!(is_reported(&equal));
     equal.probes[2].scrapes.clear();
     assert!(!is_reported(&equal));
