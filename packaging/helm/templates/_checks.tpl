@@ -67,6 +67,13 @@ members are in the hook, `etcdctl chart prepare-upgrade`, which rollbacks and Ar
 {{- end }}
 {{- end }}
 
+{{/* The ConfigMap has the key peers since 0.4.0. The hook checks that too, but an upgrade that restarts no pod has no hook. */}}
+{{- define "quorate.checkRunningChart" }}
+{{- if and (hasKey .Facts.config "initial-cluster") (not (hasKey .Facts.config "peers")) }}
+{{- fail "the running release is older than 0.4.0. Upgrade to the chart and the image of 0.4.0 first" }}
+{{- end }}
+{{- end }}
+
 {{/* Under another name, the chart would start an empty cluster. Helm would also change the Services before Kubernetes refuses the StatefulSet. */}}
 {{- define "quorate.checkNames" }}
 {{- if and .Facts.clusters (not (has .Facts.fullname .Facts.clusters)) (not .Values.safety.force) }}

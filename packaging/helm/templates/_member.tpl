@@ -46,10 +46,9 @@ spec:
         - name: POD_NAME
           valueFrom:
             fieldRef: {fieldPath: metadata.name}
-        # Optional, like the member's own state, so that a pod can start during a rollback to 0.2.0.
         - name: ETCDCTL_ENDPOINTS
           valueFrom:
-            configMapKeyRef: {name: {{ $config }}, key: endpoints, optional: true}
+            configMapKeyRef: {name: {{ $config }}, key: endpoints}
         - {name: ETCDCTL_COMMAND_TIMEOUT, value: 3s}
         {{- include "quorate.rootVariables" . | nindent 8 }}
       resources: {{ toJson .Values.resources }}
@@ -154,8 +153,7 @@ spec:
     - name: bootstrap-auth
       projected:
         sources:
-          # Optional, so that a pod can start during a rollback to 0.3.0.
-          - configMap: {name: {{ $config }}, items: [{key: clients.json, path: clients.json}], optional: true}
+          - configMap: {name: {{ $config }}, items: [{key: clients.json, path: clients.json}]}
           {{- with .Facts.passwordSecret }}
           - secret: {name: {{ quote . }}, items: [{key: {{ quote $.Values.rbac.existingSecretKey }}, path: root-password}]}
           {{- end }}

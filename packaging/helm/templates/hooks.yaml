@@ -78,7 +78,6 @@ spec:
             - --no-login={{ not (or .Facts.byCertificate .Facts.passwordSecret) }}
             - --force={{ and $isUpgrade .Values.safety.force }}
             {{- if $knowsChange }}
-            - --running-peers={{ $peers }}
             - --running-cluster={{ include "quorate.initialCluster" (list . .Facts.replicasBefore) }}
             {{- else }}
             - --claim-name={{ .Values.storage.claimName }}

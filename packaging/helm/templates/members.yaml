@@ -1,4 +1,5 @@
 {{- include "quorate.setup" . }}
+{{- include "quorate.checkRunningChart" . }}
 {{- include "quorate.checkValues" . }}
 {{- include "quorate.checkNames" . }}
 {{- include "quorate.checkClaims" . }}

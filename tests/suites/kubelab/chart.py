@@ -225,15 +225,22 @@ def upgrade(lab, cache, references):
     first.run("tar -xf oldest.tar; mkdir -p parent/charts; cp -RL oldest/packaging/helm parent/charts/quorate")
     dependency = {"name": "quorate", "alias": "etcd", "version": "*"}
     first.path("/root/parent/Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}))
-    first.run(f"helm install store parent --set {old_image.replace('image.', 'etcd.image.')},etcd.replicas=1,global.storageClass=ignored --wait")
+    old_values = old_image.replace("image.", "etcd.image.") + ",etcd.replicas=1,global.storageClass=ignored"
+    first.run(f"helm install store parent --set {old_values} --wait")
     before = (names(), store.claims(), store.voters(1))
-    first.run("rm -r parent/charts/quorate; cp -R packaging/helm parent/charts/quorate")
+    use_current_chart = "rm -r parent/charts/quorate; cp -R packaging/helm parent/charts/quorate"
+    first.run(use_current_chart)
+    store.refused("helm upgrade store parent --set etcd.replicas=1,global.storageClass=ignored", "0.4.0 first")
+    first.run("rm -r parent/charts/quorate; cp -R previous parent/charts/quorate")
+    first.run(f"helm upgrade store parent --set {old_values} --wait")
+    assert (names(), store.claims(), store.voters(1)) == before
+    first.run(use_current_chart)
     for command in ("helm upgrade", "helm uninstall store --wait=legacy; helm install"):
         first.run(f"{command} store parent --set etcd.replicas=1,global.storageClass=ignored --wait")
         assert (names(), store.claims(), store.voters(1)) == before
     first.path("/root/parent/Chart.yaml").write_text(first.path("/root/parent/Chart.yaml").read_text().replace('"etcd"', '"other"'))
     store.refused("helm upgrade store parent --set other.replicas=1", "keep the alias")
-    say("a subchart of 0.2.0 keeps its names")
+    say("a subchart of 0.2.0 must pass through 0.4.0, and keeps its names")
 
     store.uninstall()
     first.run("kubectl delete pvc --all")

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use api::Error;
 use api::pb::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};
 use compat::errno;
+use compat::strconv::printable;
 use dial::NoSuchHost;
-use doctor::StopRefusal;
+use doctor::{Evidence, StopRefusal};
 use futures_util::future::join_all;
 
 use super::print_line;
@@ -43,23 +44,84 @@ const NO_PASSWORD: &str = "root was created without a password, and cannot get o
 const EARLIER_ROOT: &str = "this change enables authentication, and root would keep an earlier password, which cannot be \
     checked while it is off. Run etcdctl user delete root in a member's pod, and try again: the chart then creates root \
     with the password";
-const OTHER_CHART: &str = "members of another chart run under these names, and the change would take over their \
-    Services. See \"Move from the Bitnami chart\" in the manual. If only this chart's ConfigMap is missing, set \
-    safety.force=true once";
-const LOSES_LOGIN: &str = "authentication would stay on, and this change gives root neither a certificate nor a \
-    password. To turn it off, run etcdctl auth disable in a member's pod, and try again. If it is off already, this \
-    job cannot reach the members: set safety.force=true";
-const CHANGES_PEERS: &str = "the peers' certificate would come from another source, and restarted members could not \
-    reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps only \
-    the data in claims. Then, or if the CA stays the same, set safety.force=true once";
-const LOSES_DATA: &str = "this change restarts the only member, which has no volume. To lose its data, set \
-    safety.force=true";
+const OLD_CHART: &str = "the running release, or the chart of this job, is older than 0.4.0. Upgrade to the chart and the \
+    image of 0.4.0 first";
 const RESTART_ADVICE: &str = "No pod was restarted. Repair the members that are down, and try again.";
-const UPGRADE_OVERRIDES: &str = "If they need this change, upgrade with updateStrategy=OnDelete, delete the pods that are \
-    not ready, and then upgrade as usual. To accept an outage, set safety.force=true";
-const ROLLBACK_OVERRIDE: &str = "To accept an outage, add --no-hooks";
 const PENDING_ROLLBACK: &str = ". Helm now refuses upgrades until a rollback succeeds, so if you give this one up, roll \
     back to the revision that was deployed";
+
+/// The operation that runs the hook. It decides how the user can override a refusal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Upgrade,
+    Rollback,
+}
+
+impl Change {
+    fn how_to_force(self) -> &'static str {
+        match self {
+            Change::Upgrade => "set safety.force=true",
+            // A rollback takes no values.
+            Change::Rollback => "add --no-hooks",
+        }
+    }
+}
+
+/// A refusal that the user can override.
+enum Refusal {
+    OtherChart,
+    LosesLogin,
+    ChangesPeers,
+    LosesData,
+    /// With the reason why the members could not be reached.
+    MayRun(String),
+    /// With the error of the removal.
+    CannotScaleDown(String),
+    /// With the doctor's reason.
+    CannotRestart(String),
+}
+
+impl Refusal {
+    fn into_exit(self, change: Change) -> Exit {
+        let force = change.how_to_force();
+        let text = match self {
+            Refusal::OtherChart => format!(
+                "members of another chart run under these names, and the change would take over their Services. See \
+                 \"Move from the Bitnami chart\" in the manual. If only this chart's ConfigMap is missing, {force} once"
+            ),
+            Refusal::LosesLogin => format!(
+                "authentication would stay on, and this change gives root neither a certificate nor a password. To turn \
+                 it off, run etcdctl auth disable in a member's pod, and try again. If it is off already, this job \
+                 cannot reach the members: {force}"
+            ),
+            Refusal::ChangesPeers => format!(
+                "the peers' certificate would come from another source, and restarted members could not reach the \
+                 others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps only \
+                 the data in claims. Then, or if the CA stays the same, {force} once"
+            ),
+            Refusal::LosesData => {
+                format!("this change restarts the only member, which has no volume. To lose its data, {force}")
+            }
+            Refusal::MayRun(cause) => format!(
+                "cannot tell whether members run ({cause}). Let this job reach DNS and the members. If none runs, \
+                 {force} once"
+            ),
+            Refusal::CannotScaleDown(error) => format!(
+                "cannot scale down: {error}. No pod was stopped. Repair the members that remain, and try again. If the \
+                 cluster never had a quorum, delete its StatefulSet, and {force} once"
+            ),
+            Refusal::CannotRestart(reason) if change == Change::Rollback => {
+                format!("cannot restart the members: {reason}. {RESTART_ADVICE} To accept an outage, {force}")
+            }
+            Refusal::CannotRestart(reason) => format!(
+                "cannot restart the members: {reason}. {RESTART_ADVICE} If they need this change, upgrade with \
+                 updateStrategy=OnDelete, delete the pods that are not ready, and then upgrade as usual. To accept an \
+                 outage, {force}"
+            ),
+        };
+        Exit::new(ERROR, text)
+    }
+}
 
 /// What the chart's ConfigMap says about a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,18 +149,21 @@ struct Steps {
 }
 
 pub(crate) async fn prepare(context: Context) -> Result<(), Exit> {
-    let is_rollback = context.flags.flag("rollback");
-    let mut result = run(context).await;
+    let change = if context.flags.flag("rollback") {
+        Change::Rollback
+    } else {
+        Change::Upgrade
+    };
+    let mut result = run(context, change).await;
     if let Err(exit) = &mut result
-        && is_rollback
+        && change == Change::Rollback
     {
-        // A rollback takes no values.
-        exit.message = exit.message.replace("set safety.force=true", "add --no-hooks") + PENDING_ROLLBACK;
+        exit.message += PENDING_ROLLBACK;
     }
     result
 }
 
-async fn run(mut context: Context) -> Result<(), Exit> {
+async fn run(mut context: Context, change: Change) -> Result<(), Exit> {
     let flags = context.flags.clone();
     let is_forced = flags.flag("force");
     let target = Release {
@@ -117,41 +182,38 @@ async fn run(mut context: Context) -> Result<(), Exit> {
             return Err(Exit::new(ERROR, RENAMES_SUBCHART));
         }
         let pods = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_default();
-        if !is_forced && (any_listens(&pods).await? || any_listens(flags.text("service")).await?) {
-            return Err(Exit::new(ERROR, OTHER_CHART));
+        if !is_forced && (any_listens(&pods, change).await? || any_listens(flags.text("service"), change).await?) {
+            return Err(Refusal::OtherChart.into_exit(change));
         }
         print_line("There is no cluster yet.");
         return Ok(());
     };
-    let overrides = if flags.flag("rollback") {
-        ROLLBACK_OVERRIDE
-    } else {
-        UPGRADE_OVERRIDES
+    let recorded = |key| read_key(flags.text("running"), key);
+    // Since 0.4.0, the chart names the source of the peers' certificate, both in its ConfigMap and to this job.
+    let running_peers = match recorded("peers")? {
+        Some(peers) if flags.given("peers") => peers,
+        _ => return Err(Exit::new(ERROR, OLD_CHART)),
     };
     let unrecorded = peer_urls(flags.text("running-cluster")).into_iter().skip(running.peer_urls.len());
     running.peer_urls.extend(unrecorded);
     let mut steps = plan(&running, &target).map_err(|reason| Exit::new(ERROR, reason))?;
-    let recorded = |key| read_key(flags.text("running"), key);
     // The change may switch TLS on or off, and the members still have the old setting.
     let endpoints = recorded("endpoints")?
         .or(std::env::var("ETCDCTL_ENDPOINTS").ok())
         .unwrap_or_default();
     if is_forced {
         steps.restart = None;
-        if !steps.remove.is_empty() && matches!(any_listens(&endpoints).await, Ok(false)) {
+        if !steps.remove.is_empty() && matches!(any_listens(&endpoints, change).await, Ok(false)) {
             print_line("No member runs, so none is removed.");
             steps.remove.clear();
         }
     } else {
-        let peers = recorded("peers")?.unwrap_or_else(|| flags.text("running-peers").to_owned());
-        // The hook of 0.3.0 does not name the source.
-        let changes_peers = flags.given("peers") && !peers.is_empty() && peers != flags.text("peers");
-        if changes_peers && any_listens(&endpoints).await? {
-            return Err(Exit::new(ERROR, CHANGES_PEERS));
+        if running_peers != flags.text("peers") && any_listens(&endpoints, change).await? {
+            return Err(Refusal::ChangesPeers.into_exit(change));
         }
         let restarts_only_member = target.restarts(&running) && target.peer_urls.len() == 1;
         if flags.flag("ephemeral") && restarts_only_member {
-            return Err(Exit::new(ERROR, LOSES_DATA));
+            return Err(Refusal::LosesData.into_exit(change));
         }
     }
     let loses_login = !is_forced && flags.flag("no-login") && recorded("rbac")?.as_deref() == Some("true");
@@ -162,22 +224,17 @@ async fn run(mut context: Context) -> Result<(), Exit> {
     let mut settings = Settings::read(&mut context, &[])?;
     settings.endpoints = endpoints.split(',').map(str::to_owned).collect();
     if loses_login && !is_authentication_off(settings.clone()).await {
-        return Err(Exit::new(ERROR, LOSES_LOGIN));
+        return Err(Refusal::LosesLogin.into_exit(change));
     }
     check_password(&settings, is_forced).await?;
     if !steps.remove.is_empty() {
         let removal = remove(settings.clone(), &steps.remove, target.peer_urls.len()).await;
-        removal.map_err(|exit| {
-            let advice = "No pod was stopped. Repair the members that remain, and try again. If the cluster never had \
-                a quorum, delete its StatefulSet, and set safety.force=true once";
-            Exit::new(ERROR, format!("cannot scale down: {}. {advice}", exit.message))
-        })?;
+        removal.map_err(|exit| Refusal::CannotScaleDown(exit.message).into_exit(change))?;
     }
     if let Some(url) = steps.restart
         && let Some(reason) = obstacle_to_restart(&context, settings, &url).await?
     {
-        let text = format!("cannot restart the members: {reason}. {RESTART_ADVICE} {overrides}");
-        return Err(Exit::new(ERROR, text));
+        return Err(Refusal::CannotRestart(reason).into_exit(change));
     }
     Ok(())
 }
@@ -209,7 +266,7 @@ fn plan(running: &Release, target: &Release) -> Result<Steps, String> {
 
 /// Only a refused connection or a missing name shows that no member runs. It needs no certificate, which the first sync
 /// has yet to create, and no quorum.
-async fn any_listens(endpoints: &str) -> Result<bool, Exit> {
+async fn any_listens(endpoints: &str, change: Change) -> Result<bool, Exit> {
     let listens = async |url: &str| {
         let endpoint = url.parse::<dial::Endpoint>().map_err(|error| error.to_string())?;
         match tokio::time::timeout(CONNECT_TIMEOUT, dial::open(&endpoint.target)).await {
@@ -229,10 +286,7 @@ async fn any_listens(endpoints: &str) -> Result<bool, Exit> {
         match results.into_iter().find_map(Result::err) {
             None => return Ok(false),
             Some(_) if started.elapsed() < SILENCE_TIMEOUT => tokio::time::sleep(Duration::from_millis(500)).await,
-            Some(cause) => {
-                let advice = "Let this job reach DNS and the members. If none runs, set safety.force=true once";
-                return Err(Exit::new(ERROR, format!("cannot tell whether members run ({cause}). {advice}")));
-            }
+            Some(cause) => return Err(Refusal::MayRun(cause).into_exit(change)),
         }
     }
 }
@@ -277,6 +331,7 @@ async fn obstacle_to_restart(context: &Context, settings: Settings, peer_url: &s
     let (mut members, started) = (Members::new(context, settings)?, Instant::now());
     loop {
         let evidence = examine_with_current_list(&mut members).await?;
+        check_releases(&evidence)?;
         // A pod that has not joined takes no vote away.
         let stopping = evidence
             .members
@@ -296,6 +351,22 @@ async fn obstacle_to_restart(context: &Context, settings: Settings, peer_url: &s
             }
         }
     }
+}
+
+/// The values can name an image that is older than the chart, and an earlier upgrade can have stopped halfway.
+fn check_releases(evidence: &Evidence) -> Result<(), Exit> {
+    for probe in &evidence.probes {
+        if let Some(release) = probe.quorate_release()
+            && ["0.1.", "0.2.", "0.3."].iter().any(|old| release.starts_with(old))
+        {
+            let member = printable(&format!("the member at {} runs Quorate {release}", probe.endpoint));
+            return Err(Exit::new(
+                ERROR,
+                format!("{member}. Upgrade to the chart and the image of 0.4.0 first"),
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn peer_urls(initial_cluster: &str) -> Vec<String> {
@@ -374,6 +445,27 @@ mod tests {
         let mut rebuilt = release(3, "a");
         rebuilt.claim_name = "second".to_owned();
         assert!(plan(&rebuilt, &release(3, "a")).is_err_and(|reason| reason.ends_with("claimName=second")));
+    }
+
+    #[test]
+    fn members_before_0_4_0_are_refused() {
+        let check = |version: &str| {
+            let series = format!("quorate_build_info{{commit=\"aa\",version=\"{version}\"}}");
+            let scrape = doctor::Scrape {
+                series: [(series, 1.0)].into(),
+                ..Default::default()
+            };
+            let probe = doctor::Probe {
+                scrapes: vec![scrape],
+                ..Default::default()
+            };
+            check_releases(&Evidence {
+                probes: vec![probe],
+                ..Default::default()
+            })
+        };
+        assert!(check("0.3.0").is_err_and(|exit| exit.message.ends_with("0.4.0 first")));
+        assert!(check("0.4.0").is_ok() && check("0.30.0").is_ok());
     }
 
     #[test]

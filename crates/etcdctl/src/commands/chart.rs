@@ -21,7 +21,7 @@ pub(crate) const CHART: Command<Run> = Command {
                 switch("force", "skip the checks that safety.force overrides"),
                 switch("no-login", "root has neither a password nor a certificate after the change"),
                 text("peers", "the source of the peers' certificate after the change"),
-                text("running-peers", "that source before the change, which the ConfigMap can lack"),
+                text("running-peers", "ignored; the chart of 0.4.0 passes it, and may run this image"),
                 text("former", "mount of the ConfigMap that a subchart of 0.2.0 would have"),
                 text("initial-cluster", "the members after the change"),
                 switch("replaces-ca", "the tool that renders the chart cannot read the existing CAs"),
