@@ -16,16 +16,6 @@ use super::initial::{
 };
 use super::{Config, OpenError, Unconfirmed, refuse};
 
-const NO_INITIAL_CLUSTER: &str = "the first startup was interrupted, and needs --initial-cluster to continue";
-
-impl OpenError {
-    /// Whether the WAL has no entries yet, so that the caller must retry with [`Config::initial_cluster`]. It may leave
-    /// that empty beside a WAL, because a restart must not depend on the bootstrap flags or their DNS names.
-    pub fn needs_initial_cluster(&self) -> bool {
-        matches!(self, OpenError::Refused(text) if text == NO_INITIAL_CLUSTER)
-    }
-}
-
 /// A new member's IDs, and the members of the cluster that it bootstraps or joins.
 pub(super) struct InitialMembership {
     own: MemberId,
@@ -182,7 +172,7 @@ pub(super) fn finish(
         return Ok(());
     }
     if config.initial_cluster.is_empty() {
-        return refuse(NO_INITIAL_CLUSTER);
+        return Err(OpenError::NoInitialCluster);
     }
     let formation = formation_of(config, cluster, std::iter::once(member));
     let members = members_of_formation(config, formation.unwrap_or(config.formation))?;

@@ -72,6 +72,7 @@ impl OpenError {
             | OpenError::DatabaseLocked(_)
             | OpenError::Others(..)
             | OpenError::Removed(_)
+            | OpenError::NoInitialCluster
             | OpenError::Refused(_) => None,
         }
     }

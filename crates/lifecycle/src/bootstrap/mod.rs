@@ -140,6 +140,10 @@ pub enum OpenError {
     /// was written.
     #[error("--force-new-cluster: the other members must be checked for a leader first")]
     Others(ClusterId, Vec<Member>),
+    /// The WAL has no entries yet, so the caller must retry with [`Config::initial_cluster`]. It may leave that empty
+    /// beside a WAL, because a restart must not depend on the bootstrap flags or their DNS names.
+    #[error("the first startup was interrupted, and needs --initial-cluster to continue")]
+    NoInitialCluster,
     /// A startup check failed. The text gives the reason and the next step.
     #[error("{0}")]
     Refused(String),

@@ -70,13 +70,8 @@ impl<W> Waiters<W> {
         self.shard(id).lock().contains_key(&id)
     }
 
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// Removes all waiters, at shutdown.
@@ -100,8 +95,8 @@ mod tests {
             assert_eq!(waiters.take(id), Some(id * 2));
             assert_eq!(waiters.take(id), None);
         }
-        assert_eq!(waiters.len(), 500);
+        assert_eq!(waiters.count(), 500);
         assert_eq!(waiters.take_all().len(), 500);
-        assert!(waiters.is_empty());
+        assert_eq!(waiters.count(), 0);
     }
 }

@@ -82,10 +82,7 @@ impl Summary {
         if names.len() > MAX_NAMES {
             names.splice(MAX_NAMES.., ["and others"]);
         }
-        [
-            hash.as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect(),
-            names.join("; "),
-        ]
+        [hex::encode(&hash.as_ref()[..4]), names.join("; ")]
     }
 }
 

@@ -28,6 +28,14 @@ const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a promotion waits for a disconnected learner, which may be starting.
 const LEARNER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A request that the guards check.
+#[derive(Clone, Copy)]
+enum Action {
+    Add,
+    Remove,
+    Promote,
+}
+
 pub(crate) struct Membership {
     pub(super) peers: Peers,
     pub(super) local: Arc<Local>,
@@ -53,16 +61,21 @@ impl Membership {
     }
 
     /// Logs a guard's rejection in etcd's words.
-    fn reject(&self, verb: &str, member: &Member, rejection: Rejection) -> Status {
-        let reason = match (rejection, verb) {
+    fn reject(&self, action: Action, member: &Member, rejection: Rejection) -> Status {
+        let reason = match (rejection, action) {
             (Rejection::NotEnoughStarted, _) => "not enough healthy members",
-            (Rejection::NotEnoughConnected, "add") => {
+            (Rejection::NotEnoughConnected, Action::Add) => {
                 "local member has not been connected to majority peers, reconfigure breaks active quorum"
             }
             (Rejection::NotEnoughConnected, _) => {
                 "local member has not been connected to all peers, reconfigure breaks active quorum"
             }
             _ => return Error::from(rejection).into(),
+        };
+        let verb = match action {
+            Action::Add => "add",
+            Action::Remove => "remove",
+            Action::Promote => "promote",
         };
         self.log_rejection(
             &format!("rejecting member {verb} request; {reason}"),
@@ -81,7 +94,7 @@ impl Membership {
             self.log_rejection("rejecting member add request; cannot send a snapshot", &member, status)
         })?;
         let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
-        checked.map_err(|rejection| self.reject("add", &member, rejection))?;
+        checked.map_err(|rejection| self.reject(Action::Add, &member, rejection))?;
         if !member.is_learner {
             self.warn_if_quorum_at_risk(&member);
             return self.propose_change(MemberChange::Add(member), None).await;
@@ -168,7 +181,7 @@ impl Membership {
     pub(crate) async fn remove(&self, id: MemberId) -> Result<Vec<Member>, Status> {
         let checked = self.with_guards(|guards| guards.check_remove(id));
         checked.map_err(|rejection| {
-            self.reject("remove", &self.local.cluster.member(id).unwrap_or_default(), rejection)
+            self.reject(Action::Remove, &self.local.cluster.member(id).unwrap_or_default(), rejection)
         })?;
         self.leadership.take_from(id).await;
         self.propose_change(MemberChange::Remove(id.0), None).await
@@ -320,7 +333,7 @@ impl Membership {
                 Err(if is_member { Error::LearnerNotReady } else { Error::MemberNotFound }.into())
             }
             Err(rejection) => {
-                Err(self.reject("promote", &self.local.cluster.member(id).unwrap_or_default(), rejection))
+                Err(self.reject(Action::Promote, &self.local.cluster.member(id).unwrap_or_default(), rejection))
             }
         }
     }

@@ -178,7 +178,7 @@ impl Proposer {
     }
 
     pub(crate) fn pending(&self) -> usize {
-        self.waiters.len()
+        self.waiters.count()
     }
 
     /// Rejects a request that would exceed the database quota. It first waits for the NOSPACE alarm to be raised, so

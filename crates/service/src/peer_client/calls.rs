@@ -22,6 +22,8 @@ use super::relay::Relay;
 use super::renewals::Renewals;
 
 pub(super) const PROTOBUF: &str = "application/protobuf";
+/// The body by which etcd tells this refusal of a promotion from another with the same status.
+pub(crate) const NOT_A_LEARNER: &str = "membership: can only promote a learner member";
 
 /// The response of `/members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -328,9 +330,7 @@ impl Peers {
             StatusCode::PRECONDITION_FAILED if text.contains(api::Error::LearnerNotReady.message()) => {
                 Promotion::NotReady
             }
-            StatusCode::PRECONDITION_FAILED if text.contains("membership: can only promote a learner member") => {
-                Promotion::NotLearner
-            }
+            StatusCode::PRECONDITION_FAILED if text.contains(NOT_A_LEARNER) => Promotion::NotLearner,
             _ => Promotion::Failed(format!("member promote: unknown error({text})")),
         }
     }

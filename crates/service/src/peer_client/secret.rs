@@ -12,17 +12,16 @@ pub(crate) const SECRET: HeaderName = HeaderName::from_static("quorate-secret");
 /// In the response to `/members` of a process that repairs itself, or is a learner.
 pub(crate) const SECRET_HASH: HeaderName = HeaderName::from_static("quorate-secret-hash");
 
-fn hex(bytes: &[u8]) -> HeaderValue {
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    HeaderValue::from_str(&text).expect("hexadecimal digits are valid in a header")
+fn in_hex(bytes: &[u8]) -> HeaderValue {
+    HeaderValue::from_str(&hex::encode(bytes)).expect("hexadecimal digits are valid in a header")
 }
 
 pub(crate) fn generate() -> HeaderValue {
     let mut bytes = [0; 32];
     aws_lc_rs::rand::fill(&mut bytes).expect("the secure RNG is available");
-    hex(&bytes)
+    in_hex(&bytes)
 }
 
 pub(crate) fn hash(secret: &HeaderValue) -> HeaderValue {
-    hex(digest(&SHA256, secret.as_bytes()).as_ref())
+    in_hex(digest(&SHA256, secret.as_bytes()).as_ref())
 }

@@ -19,12 +19,12 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::healing::Healing;
+use crate::peer_client::calls::NOT_A_LEARNER;
 use crate::peer_client::failed_start::{self, FailedStart};
 use crate::peer_client::healing::{RESPONDER, RESTORED};
 use crate::peer_client::secret::SECRET_HASH;
 use crate::peer_client::status::{PREDECESSOR_PATH, STATUS_PATH};
-use crate::peer_client::{CLUSTER_ID, renewals};
-use crate::peer_client::{Promotion, RemoteHash};
+use crate::peer_client::{CLUSTER_ID, Promotion, RemoteHash, renewals};
 
 /// The maximum body of a lease request.
 const MAX_LEASE_BYTES: usize = 64 << 10;
@@ -200,9 +200,7 @@ impl PeerEndpoints {
             Promotion::Done(members) => response::ok("application/json", Body::full(members_json(&members))),
             Promotion::NotFound => reject(StatusCode::NOT_FOUND, "membership: ID not found"),
             Promotion::NotReady => reject(StatusCode::PRECONDITION_FAILED, api::Error::LearnerNotReady.message()),
-            Promotion::NotLearner => {
-                reject(StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
-            }
+            Promotion::NotLearner => reject(StatusCode::PRECONDITION_FAILED, NOT_A_LEARNER),
             Promotion::TimedOut | Promotion::Failed(_) => {
                 let mut response =
                     response::ok("application/json", Body::full(r#"{"message":"Internal Server Error"}"#));

@@ -300,7 +300,7 @@ async fn open_directory(
                 checked.map_err(RunError::Peers)?;
                 config.others_given_up = true;
             }
-            Err(error) if error.needs_initial_cluster() => {
+            Err(error @ OpenError::NoInitialCluster) => {
                 config.initial_cluster = pairs(&prepared.configured_cluster()?);
                 if config.initial_cluster.is_empty() {
                     return Err(error.into());
