@@ -39,10 +39,10 @@ pub fn main() -> ! {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let status = match ROOT.call(&arguments) {
         Ok(call) => run(call),
-        Err(Printout { stdout, stderr, failed }) => {
+        Err(Printout { stdout, stderr, error }) => {
             print::out(stdout.as_bytes());
             print::to_stderr(&stderr);
-            i32::from(failed)
+            i32::from(error.is_some())
         }
     };
     let _ = std::io::stdout().flush();

@@ -66,8 +66,7 @@ fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
         return Err(Exit::new(INPUT, format!("invalid txn compare request: {line}")));
     }
     let call = OPERATIONS.call(&words).map_err(|output| {
-        let usage = output.stderr.find("Usage:").filter(|_| !output.stderr.contains("unknown command"));
-        print::to_stderr(usage.map_or("", |at| &output.stderr[at..]));
+        print::to_stderr(&output.error.and_then(|error| error.usage).unwrap_or_default());
         Exit::new(INPUT, format!("invalid txn request: {line}"))
     })?;
     let path = call.path.clone();

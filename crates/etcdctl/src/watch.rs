@@ -10,7 +10,7 @@ use api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
 use client::{Client, ReadAhead, Watch};
-use compat::cobra::Command;
+use compat::cobra::{Command, UsageError};
 use compat::errno;
 use compat::output::to_stderr;
 use compat::strconv::{quote, quote_bytes};
@@ -247,10 +247,9 @@ async fn interactive(client: &Client, printer: Printer, environment: &[OsString]
 }
 
 fn parse_line(words: &[OsString], environment: &[OsString]) -> Result<WatchSpec, Exit> {
-    let call = INTERACTIVE_COMMANDS.call(words).map_err(|output| {
-        let first = output.stderr.lines().next().unwrap_or_default();
-        Exit::arguments(first.trim_start_matches("Error: "))
-    })?;
+    let call = INTERACTIVE_COMMANDS
+        .call(words)
+        .map_err(|output| Exit::arguments(output.error.as_ref().map_or("", UsageError::first_line)))?;
     parse_spec(&call.into(), environment)
 }
 

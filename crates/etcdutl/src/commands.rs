@@ -297,12 +297,10 @@ pub fn main(arguments: &[OsString]) -> u8 {
             print_stderr(&outcome.stderr);
             let status = print_stdout(&outcome.stdout);
             // etcd's etcdutl repeats the error at the end.
-            if outcome.failed
-                && let Some(error) = outcome.stderr.lines().next()
-            {
-                print_stderr(&format!("{error}\n"));
+            if let Some(error) = &outcome.error {
+                print_stderr(&format!("Error: {}\n", error.first_line()));
             }
-            status.max(u8::from(outcome.failed))
+            status.max(u8::from(outcome.error.is_some()))
         }
     }
 }

@@ -287,12 +287,9 @@ pub fn run_subcommand(arguments: &[String]) -> Option<Exit> {
     };
     print_stdout(&output.stdout);
     print_stderr(&output.stderr);
-    if !output.failed {
-        return Some(Exit::OK);
-    }
+    let Some(error) = output.error else { return Some(Exit::OK) };
     // As in etcd, the error is repeated after the usage, without a trailing newline.
-    let error = output.stderr.lines().next().unwrap_or_default();
-    print_stderr(error.trim_start_matches("Error: "));
+    print_stderr(error.first_line());
     Some(Exit::REFUSED)
 }
 

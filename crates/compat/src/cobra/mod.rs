@@ -65,8 +65,22 @@ pub enum Arguments {
 pub struct Printout {
     pub stdout: String,
     pub stderr: String,
-    /// Whether the exit status is 1.
-    pub failed: bool,
+    /// With this, the exit status is 1. `stderr` already has its text.
+    pub error: Option<UsageError>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsageError {
+    pub message: String,
+    /// The usage of the command; `None` if there is no such command.
+    pub usage: Option<String>,
+}
+
+impl UsageError {
+    /// The message without the suggestions that can follow it.
+    pub fn first_line(&self) -> &str {
+        self.message.lines().next().unwrap_or_default()
+    }
 }
 
 /// A parsed command line, ready to run.
@@ -123,7 +137,10 @@ impl<R: Copy + 'static> Command<R> {
         if let Some(unknown) = found.unknown {
             return Err(Printout {
                 stderr: format!("Error: {unknown}\nRun '{} --help' for usage.\n", self.name()),
-                failed: true,
+                error: Some(UsageError {
+                    message: unknown,
+                    usage: None,
+                }),
                 ..Printout::default()
             });
         }
@@ -132,10 +149,16 @@ impl<R: Copy + 'static> Command<R> {
         }
         let command = *found.path.last().expect("the path includes the root");
         let mut flags = Values::new(&found.path);
-        let usage_error = |error: String| Printout {
-            stderr: format!("Error: {error}\n{}\n", help::usage(&found.path)),
-            failed: true,
-            ..Printout::default()
+        let usage_error = |message: String| {
+            let usage = format!("{}\n", help::usage(&found.path));
+            Printout {
+                stdout: String::new(),
+                stderr: format!("Error: {message}\n{usage}"),
+                error: Some(UsageError {
+                    message,
+                    usage: Some(usage),
+                }),
+            }
         };
         let parsed = match pflag::parse(&found.rest, &mut flags) {
             Ok(parsed) => parsed,

@@ -1,6 +1,6 @@
 use std::ffi::OsString;
 
-use super::{Arguments, Command, Flag, Kind, Printout, SHELLS, script};
+use super::{Arguments, Command, Flag, Kind, SHELLS, script};
 
 type Run = &'static str;
 
@@ -117,14 +117,9 @@ fn suggests_similar_commands() {
     let output = TOOL.call(&words("de a")).unwrap_err();
     let want = "Error: unknown command \"de\" for \"tool\"\n\nDid you mean this?\n\tget\n\tdefrag\n\tdel\n\nRun 'tool \
                 --help' for usage.\n";
-    assert_eq!(
-        output,
-        Printout {
-            stderr: want.to_owned(),
-            failed: true,
-            ..Printout::default()
-        }
-    );
+    assert_eq!((&*output.stdout, &*output.stderr), ("", want));
+    let error = output.error.unwrap();
+    assert_eq!((error.first_line(), &error.usage), ("unknown command \"de\" for \"tool\"", &None));
 }
 
 #[test]

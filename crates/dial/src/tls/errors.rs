@@ -1,4 +1,4 @@
-//! Error texts for failed handshakes. Those that operators search for match Go's.
+//! The texts and causes of failed handshakes. The texts that operators search for match Go's.
 
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
@@ -59,4 +59,39 @@ fn alert_text(alert: AlertDescription) -> String {
 pub fn io_reason(error: &std::io::Error) -> Option<String> {
     let inner = error.get_ref()?.downcast_ref::<Error>()?;
     Some(reason(inner))
+}
+
+/// What one side of a handshake has against the other's certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CertificateFault {
+    /// Also one that is not yet valid.
+    Expired,
+    UnknownAuthority,
+    Missing,
+    Other,
+}
+
+impl CertificateFault {
+    /// `None` if the handshake has failed for another reason.
+    pub fn of(error: &std::io::Error) -> Option<CertificateFault> {
+        use AlertDescription as Alert;
+        use CertificateError::{ExpiredContext, NotValidYetContext, UnknownIssuer};
+        Some(match error.get_ref()?.downcast_ref::<Error>()? {
+            Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })
+            | Error::AlertReceived(Alert::CertificateExpired) => CertificateFault::Expired,
+            Error::InvalidCertificate(UnknownIssuer) | Error::AlertReceived(Alert::UnknownCA) => {
+                CertificateFault::UnknownAuthority
+            }
+            Error::NoCertificatesPresented => CertificateFault::Missing,
+            Error::InvalidCertificate(_)
+            | Error::AlertReceived(
+                Alert::BadCertificate
+                | Alert::UnsupportedCertificate
+                | Alert::CertificateRevoked
+                | Alert::CertificateUnknown
+                | Alert::CertificateRequired,
+            ) => CertificateFault::Other,
+            _ => return None,
+        })
+    }
 }

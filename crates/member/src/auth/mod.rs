@@ -32,9 +32,6 @@ use tokens::SimpleTokens;
 pub use crate::request::caller::AuthInfo;
 pub use state::{ROOT, check_name};
 
-/// The only auth error message that is missing from etcd's gRPC error table.
-pub(crate) const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
-
 /// The response to an auth request, without its header.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthResponse {
@@ -237,7 +234,7 @@ impl Auth {
         let state = self.inner.state.read();
         let user = state.user(name).map_err(|_| Error::AuthFailed)?;
         if user.options.is_some_and(|options| options.no_password) {
-            return Err(Status::new(Code::Unknown, NO_PASSWORD_USER));
+            return Err(Status::new(Code::Unknown, api::NO_PASSWORD_USER));
         }
         Ok((user.password.clone(), state.revision))
     }

@@ -56,7 +56,7 @@ pub fn check_name(name: &str) -> Result<(), Status> {
 }
 
 fn no_password_user() -> Status {
-    Status::new(Code::Unknown, super::NO_PASSWORD_USER)
+    Status::new(Code::Unknown, api::NO_PASSWORD_USER)
 }
 
 /// Whether a permission's range is valid: a single key, a non-empty range, or all keys from one on.

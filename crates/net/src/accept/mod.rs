@@ -249,7 +249,7 @@ impl Admission {
             server_name: session.server_name().unwrap_or_default().to_owned(),
             identity,
             error,
-            cause: Cause::Certificate,
+            cause: Cause::Certificate(dial::CertificateFault::Other),
         };
         let identity = tls
             .admit(session.peer_certificates())

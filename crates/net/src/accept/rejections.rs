@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use dial::CertificateFault;
 use telemetry::log::{self, Level, field};
 
 use crate::tls::{self, ClientIdentity};
@@ -13,12 +14,12 @@ use crate::tls::{self, ClientIdentity};
 /// A gRPC client waits up to 120 s between attempts, plus a fifth.
 const MAX_PAUSE: Duration = Duration::from_secs(150);
 
-/// Each label, and the phrases of the errors that it covers. The first match counts.
-const REASONS: [(&str, &[&str]); 4] = [
-    ("expired", &["expired"]),
-    ("unknown-authority", &["authority"]),
-    ("missing", &["provide a certificate"]),
-    ("other", &[]),
+/// The label of each fault.
+const REASONS: [(&str, CertificateFault); 4] = [
+    ("expired", CertificateFault::Expired),
+    ("unknown-authority", CertificateFault::UnknownAuthority),
+    ("missing", CertificateFault::Missing),
+    ("other", CertificateFault::Other),
 ];
 
 static BAD_CERTIFICATES: Mutex<BTreeMap<&str, Streak>> = Mutex::new(BTreeMap::new());
@@ -62,33 +63,33 @@ pub(super) enum Cause {
     /// The client disconnected first, as port scanners and health checks do.
     HungUp,
     /// Either side refused the other's certificate, or the client had none.
-    Certificate,
+    Certificate(CertificateFault),
     Other,
 }
 
 impl Rejection {
     /// The handshake itself failed, so only the error is known.
     pub(crate) fn in_handshake(error: io::Error) -> Rejection {
-        let reason = tls::failure_reason(&error);
         Rejection {
             server_name: String::new(),
             identity: None,
             cause: match error.kind() {
                 io::ErrorKind::UnexpectedEof => Cause::HungUp,
-                _ if reason.contains("certificate") => Cause::Certificate,
-                _ => Cause::Other,
+                _ => CertificateFault::of(&error).map_or(Cause::Other, Cause::Certificate),
             },
-            error: reason,
+            error: tls::failure_reason(&error),
         }
     }
 
     pub(crate) fn report(&self, endpoint: &'static str, address: Option<SocketAddr>) {
-        if self.cause == Cause::Certificate {
+        if let Cause::Certificate(fault) = self.cause {
             let (mut streaks, now) = (BAD_CERTIFICATES.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
             let earlier = streaks.get(endpoint);
             let mut counts = earlier.map(|streak| streak.counts).unwrap_or_default();
-            let applies = |(_, phrases): &(&str, &[&str])| phrases.iter().any(|phrase| self.error.contains(phrase));
-            counts[REASONS.iter().position(applies).unwrap_or(REASONS.len() - 1)] += 1;
+            counts[REASONS
+                .iter()
+                .position(|(_, listed)| *listed == fault)
+                .expect("each fault has a label")] += 1;
             let first = earlier
                 .filter(|streak| now - streak.last < MAX_PAUSE)
                 .map_or(now, |streak| streak.first);

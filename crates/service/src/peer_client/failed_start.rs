@@ -29,7 +29,7 @@ pub(crate) fn with_advice(error: String, advice: Option<&str>) -> String {
     /// What the receivers of all releases keep.
     const KEPT_BYTES: usize = 1024;
     const MIN_ERROR_BYTES: usize = 100;
-    match advice.map(|advice| format!(". Next step: {advice}")) {
+    match advice.map(|advice| format!(".{}{advice}", api::NEXT_STEP)) {
         Some(advice) if advice.len() + MIN_ERROR_BYTES <= KEPT_BYTES => {
             error[..error.floor_char_boundary(KEPT_BYTES - advice.len())].to_owned() + &advice
         }

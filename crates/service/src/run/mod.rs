@@ -80,7 +80,9 @@ pub fn run_member(
     if let Err(error) = &mut result {
         let reason = failed_start::with_advice(error.to_string(), advice.as_deref());
         match (error, advice) {
-            (RunError::Open(OpenError::Lost(_, text)), Some(advice)) => *text += &format!(". Next step: {advice}"),
+            (RunError::Open(OpenError::Lost(_, text)), Some(advice)) => {
+                *text += &format!(".{}{advice}", api::NEXT_STEP)
+            }
             // The other errors are etcd's, and must stay the last line of the log.
             (_, Some(advice)) => log::error("this member's data is damaged", &[log::field("advice", advice)]),
             (_, None) => {}
