@@ -2,7 +2,6 @@
 
 use std::io;
 
-use crate::chain::Hole;
 use crate::object::{FORMAT, HistoryName, Link, Meta, Object, Relation, SegmentObject, SnapshotObject};
 use crate::target::{Item, Target};
 
@@ -21,6 +20,13 @@ pub struct History {
     pub unknown: Vec<String>,
     /// The size of all objects at the time of the listing.
     pub bytes: u64,
+}
+
+/// A range of Raft indexes that no segment holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hole {
+    pub first: u64,
+    pub last: u64,
 }
 
 impl History {
@@ -197,5 +203,23 @@ pub(crate) fn cover<T>(items: &[T], from: u64, range: impl Fn(&T) -> (u64, u64))
         };
         path.push(best);
         (end, rest) = (range(best).1, later);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sizes_in_a_listing_do_not_overflow() {
+        let items = ["a", "b"].map(|name| Item {
+            name: name.to_owned(),
+            size: u64::MAX,
+        });
+        let name = HistoryName {
+            id: 1,
+            begun: crate::Moment::default(),
+        };
+        assert_eq!(History::of(name, &items).bytes, u64::MAX);
     }
 }

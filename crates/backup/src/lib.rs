@@ -12,7 +12,6 @@
 //! | `target` | file systems and object stores |
 //! | `name`, `segment_v1`, `chain` | format 1, which members no longer write |
 
-mod chain;
 mod gzip;
 mod history;
 mod marks;
@@ -26,7 +25,6 @@ mod state;
 mod target;
 mod uploader;
 
-pub use chain::Chain;
 pub use history::History;
 pub use marks::{MARK_RESOLUTION, Mark, Match, append_mark, find_mark};
 pub use name::{ChainName, LogName, Moment, SnapshotName, format_millis};

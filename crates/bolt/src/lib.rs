@@ -33,6 +33,7 @@ mod compact;
 mod cursor;
 mod db;
 mod error;
+mod fault;
 mod freelist;
 mod image;
 mod label;

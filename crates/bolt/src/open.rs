@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use world::{DiskFile, DynDisk, OpenMode, RecoveryPath, mark};
 
-use crate::check::Fault;
 use crate::db::{Db, Options, Verify, Writer};
 use crate::error::PageFault;
+use crate::fault::Fault;
 use crate::freelist::{Freelist, Run, read_stored};
 use crate::meta::{META_BYTES, Meta, MetaFault, NO_FREELIST};
 use crate::page::{FREELIST, Header, LEAF, MAX_PAGE_SIZE, MIN_PAGE_SIZE};

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::check::{Fault, Hex, PageCounts, Stack, page_fault};
+use crate::fault::{Fault, Hex, PageCounts, Stack, page_fault};
 use crate::page::{BRANCH, BUCKET_FLAG, Header, LEAF, MAX_DEPTH, NodeRef, PageId};
 use crate::version::{Root, Version};
 

@@ -4,7 +4,7 @@
 //! their messages are etcd's.
 
 use super::Config;
-use super::startup::{Refusal, StartupError, start_error};
+use super::refusal::{Refusal, StartupError, start_error};
 use compat::url::Url;
 use net::{ClientTls, ServerTls, TlsSettings, Trust};
 use std::sync::Arc;
@@ -209,7 +209,7 @@ fn self_signed(
     let directory = config.data_dir_path().join("fixtures").join(name);
     let files = net::auto_certificate(&directory, &hosts, config.self_signed_cert_validity);
     (tls.cert_file, tls.key_file) = files.map_err(|error| StartupError {
-        heading,
+        heading: Some(heading),
         directory: None,
         reason: error.to_string(),
     })?;

@@ -5,13 +5,14 @@
 
 use super::cluster::{self, InitialCluster};
 use super::listeners::{self, Tls};
-use super::{Config, Exit, Retention, srv};
+use super::{Config, Retention, srv};
+use crate::refusal::{Refusal, StartupError, start_error};
 use compat::{errno, initial_cluster, url};
 use dial::srv::Resolver;
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path, PathBuf};
-use telemetry::log::{self, Level, error_field, field};
+use std::path::{Component, Path};
+use telemetry::log::{self, error_field, field};
 
 /// The checked configuration from which a member starts.
 #[derive(Clone)]
@@ -35,72 +36,6 @@ impl Prepared {
     pub fn configured_cluster(&self) -> Result<InitialCluster, Refusal> {
         initial_cluster(&self.config)
     }
-}
-
-/// A startup failure, classified by the message under which etcd logs it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// "discovery failed", which etcd logs for any failure before it serves.
-    #[error("{0}")]
-    Start(String),
-    /// "listener failed", for failures that etcd detects only when it serves.
-    #[error("{0}")]
-    Listener(String),
-}
-
-impl Refusal {
-    /// Logs the failure as etcd does, and returns the exit status.
-    pub fn report(&self) -> Exit {
-        StartupError::from(self.clone()).report()
-    }
-}
-
-/// A failed check before startup, under the heading that etcd logs for it.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{heading}: {reason}")]
-pub struct StartupError {
-    pub(crate) heading: &'static str,
-    pub(crate) directory: Option<PathBuf>,
-    pub(crate) reason: String,
-}
-
-impl From<Refusal> for StartupError {
-    fn from(refusal: Refusal) -> StartupError {
-        let (heading, reason) = match refusal {
-            Refusal::Start(reason) => (START_HEADING, reason),
-            Refusal::Listener(reason) => ("listener failed", reason),
-        };
-        StartupError {
-            heading,
-            directory: None,
-            reason,
-        }
-    }
-}
-
-impl StartupError {
-    /// The reason, with the heading unless that is etcd's misleading catch-all.
-    pub fn message(&self) -> String {
-        if self.heading == START_HEADING {
-            self.reason.clone()
-        } else {
-            self.to_string()
-        }
-    }
-
-    /// Logs the failure as etcd does, and returns the exit status.
-    pub fn report(&self) -> Exit {
-        let mut fields: Vec<_> = self.directory.iter().map(|path| log::display("dir", &path.display())).collect();
-        fields.push(error_field(&self.reason));
-        log::current().log(Level::Fatal, self.heading, &fields);
-        Exit::REFUSED
-    }
-}
-
-const START_HEADING: &str = "discovery failed";
-
-pub(super) fn start_error<T>(error: impl ToString) -> Result<T, StartupError> {
-    Err(Refusal::Start(error.to_string()).into())
 }
 
 /// Fills in derived defaults, then checks the data directory, the certificates and the initial cluster.
@@ -224,7 +159,7 @@ fn default_host() -> Option<String> {
 /// Classifies the data directory as `member` or `empty`, the values of etcd's `dir-type` log field.
 fn identify(directory: &Path) -> Result<&'static str, StartupError> {
     let startup_error = |heading, reason| StartupError {
-        heading,
+        heading: Some(heading),
         directory: Some(directory.to_owned()),
         reason,
     };

@@ -12,5 +12,7 @@ mod history;
 mod kubernetes;
 mod routes;
 mod server;
+mod source;
 
-pub use server::{Source, serve};
+pub use server::serve;
+pub use source::Source;

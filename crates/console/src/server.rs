@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use doctor::Evidence;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::server::conn::http1;
@@ -15,6 +14,7 @@ use tokio::net::TcpListener;
 
 use crate::history::History;
 use crate::routes;
+use crate::source::Source;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
@@ -44,15 +44,6 @@ const ASSETS: &[(&str, &str, &str)] = assets! {
     "vendor/uPlot.iife.min.js": SCRIPT,
     "vendor/uPlot.min.css": STYLE,
 };
-
-/// The cluster, with the caller's credentials.
-#[allow(async_fn_in_trait)] // the console runs on one thread
-pub trait Source: 'static {
-    /// A quick examination takes one scrape, which is enough for everything but findings.
-    async fn examine(&self, is_quick: bool) -> Evidence;
-    /// A client of any member that responds.
-    async fn client(&self) -> Result<client::Client, String>;
-}
 
 /// Serves the console under `/TOKEN/` until the future is dropped.
 pub async fn serve(listener: TcpListener, token: String, source: impl Source) {

@@ -9,11 +9,12 @@ mod throttling;
 pub use compat::signals;
 pub use oom::oom_kills;
 pub use process::{
-    FILES_FOR_METRICS, FILES_FOR_PEERS, RESERVED_FILES, arm_failpoints, connection_limit, extend_start_timeout,
-    failpoint, file_limit, lock_memory, notify_ready, raise_file_limit,
+    FILES_FOR_METRICS, FILES_FOR_PEERS, arm_failpoints, connection_limit, extend_start_timeout, failpoint, lock_memory,
+    notify_ready, raise_file_limit,
 };
 pub use sizing::{
-    available_memory, lease_connections, memory_budget, memory_limit, processors, reserved_files, workers,
+    RESERVED_FILES, available_memory, file_limit, lease_connections, memory_budget, memory_limit, processors,
+    reserved_files, workers,
 };
 pub use threads::{AbortOnPanic, ThreadGroup, spawn_thread};
 pub use throttling::throttled_time;

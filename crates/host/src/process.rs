@@ -5,10 +5,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::sizing::reserved_files;
+use crate::sizing::{file_limit, reserved_files};
 
-/// The minimum of [`reserved_files`]: for the WAL, the database and peers.
-pub const RESERVED_FILES: u64 = 150;
 /// The reserved file descriptors that peer connections may use when clients have taken all others.
 pub const FILES_FOR_PEERS: u64 = 50;
 /// The reserved file descriptors for connections to the metrics listeners, which use no others.
@@ -73,13 +71,6 @@ pub async fn failpoint(name: &'static str) {
         // The only possible error is a panic, which ends the process.
         let _ = tokio::task::spawn_blocking(move || world::fail::point(name)).await;
     }
-}
-
-/// The soft limit on file descriptors; `u64::MAX` if there is none.
-pub fn file_limit() -> u64 {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile)
-        .current
-        .unwrap_or(u64::MAX)
 }
 
 /// Raises the soft limit on file descriptors to the hard limit, as Go's runtime does at startup. Returns the new limit.

@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use super::{RESERVED_FILES, file_limit};
-
 /// Raft and the applier are single threads, which this many workers saturate.
 const MAX_WORKERS: u64 = 32;
 /// The epoll, eventfd and signal descriptors of a runtime.
@@ -112,6 +110,16 @@ fn cgroup_memory(mount: &Path, groups: &str) -> Option<u64> {
     };
     // cgroup v1 reports no limit as a number close to i64::MAX.
     groups.lines().filter_map(limit_of).min().filter(|limit| *limit < 1 << 62)
+}
+
+/// The minimum of [`reserved_files`]: for the WAL, the database and peers.
+pub const RESERVED_FILES: u64 = 150;
+
+/// The soft limit on file descriptors; `u64::MAX` if there is none.
+pub fn file_limit() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 mod conf_change;
 mod config;
-pub mod describe;
+mod describe;
 mod error;
 mod log;
 mod logger;
@@ -18,7 +18,7 @@ mod raw_node;
 mod ready;
 mod status;
 
-pub use conf_change::{Changer, parse_changes, to_v2};
+pub use conf_change::{Changer, to_v2};
 pub use config::{Config, ReadOnlyOption};
 pub use error::StepError;
 pub use log::{MemoryStorage, Storage, StorageError};

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 
 use api::pb::raftpb::Entry;
 use backup::{
-    Chain, ChainName, Draft, ENCRYPTED, History, HistoryName, Item, Link, LogName, Mark, Meta, Moment, Point, Relation,
-    Segment, SegmentFormat, SegmentObject, SegmentV1, SnapshotName, SnapshotObject, short_hash,
+    Draft, ENCRYPTED, History, HistoryName, Item, Link, LogName, Mark, Meta, Moment, Point, Relation, Segment,
+    SegmentFormat, SegmentObject, SegmentV1, SnapshotName, SnapshotObject, short_hash,
 };
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -356,20 +356,6 @@ fn check_history(items: &[Item], index: u64) {
     );
 }
 
-fn check_chain(items: &[Item], index: u64) {
-    let name = ChainName {
-        cluster: HISTORY.id,
-        begun: HISTORY.begun,
-    };
-    let chain = Chain::of(name, items);
-    assert!(chain.reach(index) >= index);
-    assert!(chain.holes().iter().all(|hole| hole.first <= hole.last));
-    let snapshots = chain.snapshots.iter().map(SnapshotName::to_string);
-    for name in snapshots.chain(chain.logs.iter().map(LogName::to_string)) {
-        assert!(items.iter().any(|item| item.name == name), "the target does not have {name}");
-    }
-}
-
 pub(crate) fn names() -> Iteration {
     let seeds = listings();
     Box::new(move |rng| {
@@ -385,7 +371,6 @@ pub(crate) fn names() -> Iteration {
         let index = rng.near_or_boundary(8);
         bounded(items.iter().map(|item| item.name.len()).sum(), || {
             check_history(&items, index);
-            check_chain(&items, index);
         });
         let mut directory = HISTORY.to_string();
         rng.edit(|rng| edit_name(&mut directory, rng));

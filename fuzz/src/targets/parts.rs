@@ -228,7 +228,7 @@ pub(crate) fn transfers() -> Iteration {
     let sender = sample::member(&SimDisk::new());
     let expected = content(&sender.parts.backend);
     let outgoing = Outgoing::take(&sender.parts.backend).expect("a snapshot");
-    let (digest, parts) = outgoing.verify().expect("an intact database");
+    let digest = Outgoing::context(outgoing.view().verify().expect("an intact database"));
     let message = Message {
         r#type: Some(MessageType::MsgSnap as i32),
         from: Some(1),
@@ -238,8 +238,10 @@ pub(crate) fn transfers() -> Iteration {
         context: Some(digest.clone()),
         ..Message::default()
     };
-    assert_eq!(parts.count(), 1, "the sample is small");
-    let whole = parts.read(0).expect("a part").to_vec();
+    assert!(outgoing.image_size() <= member::PART_BYTES, "the sample is small");
+    let mut image = vec![0; outgoing.image_size() as usize];
+    outgoing.view().read_image(0, &mut image).expect("a healthy disk");
+    let whole = member::encode_part(0, &image).expect("a part").to_vec();
     let image = zstd::decode_all(&whole[size_of::<u64>()..]).expect("a Zstandard frame");
     Box::new(move |rng| {
         let mut sent = image.clone();

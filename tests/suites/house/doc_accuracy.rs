@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::{read, root};
+use crate::read;
+use crate::root;
+use crate::rust_source;
 
 /// Words in backticks that look like a path of this repository.
 fn paths(text: &str) -> Vec<&str> {
@@ -58,7 +60,7 @@ fn parse_amount(text: &str) -> Option<u64> {
 }
 
 /// Evaluates a constant or field in `source` that is a product or shift of literals. Durations are in milliseconds.
-fn constant_value(source: &str, name: &str) -> Option<u64> {
+fn constant_values(source: &str, name: &str) -> Vec<u64> {
     let marker = format!("{name}: ");
     let definitions = source.lines().filter_map(|line| line.split_once(&marker));
     let text = definitions.filter_map(|(_, rest)| match rest.split_once("= ") {
@@ -76,7 +78,7 @@ fn constant_value(source: &str, name: &str) -> Option<u64> {
             None => text.split('*').map(number).product(),
         }
     })
-    .next()
+    .collect()
 }
 
 #[test]
@@ -92,9 +94,9 @@ fn documented_limits_match_the_source() {
         let words: Vec<&str> = location.split('`').skip(1).step_by(2).collect();
         assert!(root().join(words[0]).exists(), "{} does not exist", words[0]);
         if let Some(name) = words.get(1) {
-            let found = constant_value(&read(words[0]), name);
-            assert!(found.is_some(), "{name} is not a constant in {}", words[0]);
-            assert_eq!(parse_amount(&limit[2..]), found, "{name} in {}", words[0]);
+            let found = constant_values(&rust_source(words[0]), name);
+            let amount = parse_amount(&limit[2..]).expect("an amount");
+            assert!(found.contains(&amount), "{name} in {} is {found:?}, not {amount}", words[0]);
             checked += 1;
         }
     }

@@ -4,22 +4,12 @@
 //! means absent. The decoder keeps an explicit stack, because recursion to Go's nesting limit of 10,000 would overflow
 //! a thread's.
 
+use super::error::DecodeError;
 use super::scalar;
 use super::scan::Value;
 use super::table::{Field, Kind, Message, MessageType, Tables, tables};
 use super::tokens::{Kind as Tok, Token, Tokens};
 use super::wire::{self, Scalar};
-
-/// `protojson`'s error for JSON that does not match the message type.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// A value of the wrong type, a duplicate field, or a second field of a oneof.
-    #[error("proto: (line {line}:{column}): {what}")]
-    Value { line: usize, column: usize, what: String },
-    /// Another token where an object or array is expected, or a string that is not valid Unicode.
-    #[error("proto: syntax error (line {line}:{column}): {what}")]
-    Syntax { line: usize, column: usize, what: String },
-}
 
 /// Returns the encoded message, with the fields in JSON order and implicit zeros omitted.
 ///

@@ -8,6 +8,7 @@
 
 mod decode;
 mod encode;
+mod error;
 mod scalar;
 mod scan;
 mod structs;
@@ -19,8 +20,9 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use decode::{DecodeError, decode};
+pub use decode::decode;
 pub use encode::{EncodeError, Escape, encode, encode_text};
+pub use error::DecodeError;
 pub use scalar::base64_decode;
 pub use scan::{Next, ScanError, Value, Values};
 pub use structs::encode_struct;

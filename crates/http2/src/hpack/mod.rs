@@ -3,11 +3,13 @@
 
 mod decode;
 mod encode;
+mod error;
 mod huffman;
 mod table;
 
-pub(crate) use decode::{Decoder, HeaderSink, HpackError, Text};
+pub(crate) use decode::{Decoder, HeaderSink, Text};
 pub(crate) use encode::{Encoder, Indexing};
+pub(crate) use error::HpackError;
 pub(crate) use table::FieldKind;
 
 /// The table size both sides start with.

@@ -130,7 +130,7 @@ impl FirstContact {
     ///
     /// # Errors
     /// This ID has run before, was removed, or belongs to a restored cluster.
-    pub fn hear(&mut self, peer: MemberId, reported: &ExistingCluster) -> Result<(), OpenError> {
+    pub(crate) fn hear(&mut self, peer: MemberId, reported: &ExistingCluster) -> Result<(), OpenError> {
         if reported.cluster_id == self.cluster {
             if self.is_restored {
                 check_restored_too(peer, reported, self.local)?;
@@ -155,7 +155,7 @@ impl FirstContact {
         self.is_restored
     }
 
-    pub fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.confirmed.len() >= self.needed
     }
 }

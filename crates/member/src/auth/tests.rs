@@ -268,7 +268,7 @@ fn a_user_without_a_password_gets_no_token() {
         ..Default::default()
     };
     apply(&auth, AuthRequest::AuthUserAdd(user)).unwrap();
-    assert_eq!(auth.password_of("alice").unwrap_err().message, NO_PASSWORD_USER);
+    assert_eq!(auth.password_of("alice").unwrap_err().message, api::NO_PASSWORD_USER);
     let login = pb::InternalAuthenticateRequest {
         name: "alice".into(),
         ..Default::default()

@@ -21,9 +21,10 @@ use std::time::Duration;
 
 use api::MemberId;
 
-pub use placement::{Transfer, TransferCause};
+pub use placement::Transfer;
 pub use report::Report;
 pub(crate) use successor::Reason;
+pub use successor::TransferCause;
 pub use verdict::{Cause, Outlook, Verdict};
 
 use crate::replication::PeerStatus;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::MemberId;
 
-use super::{DEFAULT_PRIORITY, Fitness, Observation, Report, TransferCause};
+use super::{DEFAULT_PRIORITY, Fitness, Observation, Report};
 use crate::replication::PeerStatus;
 
 /// For this many election timeouts after it has given up leadership, a member lets the others campaign first.
@@ -223,5 +223,45 @@ impl Fitness {
             }
         };
         voters.iter().any(is_preferred) || self.is_recent(self.placement.forced_at, ABSTAIN_ELECTIONS)
+    }
+}
+
+/// Why a leader transfers leadership without a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferCause {
+    /// Its entries do not commit, and its paths to a quorum lose large packets.
+    CannotReplicate,
+    /// The target reaches more members.
+    Reach,
+    Slow,
+    Priority,
+    /// It has priority 0.
+    Arbiter,
+    StalledDisk,
+    Damaged,
+}
+
+impl TransferCause {
+    pub const ALL: [TransferCause; 7] = [
+        TransferCause::CannotReplicate,
+        TransferCause::Reach,
+        TransferCause::Slow,
+        TransferCause::Priority,
+        TransferCause::Arbiter,
+        TransferCause::StalledDisk,
+        TransferCause::Damaged,
+    ];
+
+    /// The name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            TransferCause::CannotReplicate => "cannot-replicate",
+            TransferCause::Reach => "reach",
+            TransferCause::Slow => "slow",
+            TransferCause::Priority => "priority",
+            TransferCause::Arbiter => "arbiter",
+            TransferCause::StalledDisk => "stalled-disk",
+            TransferCause::Damaged => "damaged",
+        }
     }
 }

@@ -16,7 +16,7 @@ impl Snapshots {
         self.index.load(Ordering::Acquire)
     }
 
-    pub fn set_index(&self, index: u64) {
+    pub(crate) fn set_index(&self, index: u64) {
         self.index.store(index, Ordering::Release);
     }
 

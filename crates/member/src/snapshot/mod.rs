@@ -20,7 +20,6 @@ use crate::cluster::State;
 
 pub use wal::snap::Saved;
 
-pub(crate) use parts::Parts;
 pub use parts::write_part;
 pub use receive::{Incoming, ReceiveError};
 pub use send::{Outgoing, SendError};

@@ -5,7 +5,6 @@
 use std::io;
 use std::ops::Range;
 
-use backend::ReadView;
 use bytes::Bytes;
 use wal::ReceivedDatabase;
 
@@ -13,15 +12,6 @@ use wal::ReceivedDatabase;
 pub const PART_BYTES: u64 = 2 << 20;
 /// Zstandard's fastest regular level, which keeps up with a disk.
 const LEVEL: i32 = 1;
-
-/// The parts of one image. It pins the pages of that commit.
-pub struct Parts {
-    image: ReadView,
-    /// The byte ranges of the free pages, in order.
-    free: Vec<Range<u64>>,
-    /// The byte ranges of the parts that have a used page.
-    parts: Vec<Range<u64>>,
-}
 
 /// The free ranges that overlap `part`, cut to it.
 fn free_in(free: &[Range<u64>], part: Range<u64>) -> impl Iterator<Item = Range<u64>> {
@@ -45,33 +35,6 @@ pub fn part_places(size: u64, free: &[Range<u64>]) -> Vec<Range<u64>> {
 /// The compression failed.
 pub fn encode_part(offset: u64, bytes: &[u8]) -> io::Result<Bytes> {
     Ok([&offset.to_le_bytes()[..], &zstd::bulk::compress(bytes, LEVEL)?].concat().into())
-}
-
-impl Parts {
-    pub(super) fn new(image: ReadView, free: Vec<Range<u64>>) -> Parts {
-        let parts = part_places(image.image_size(), &free);
-        Parts { image, free, parts }
-    }
-
-    pub fn count(&self) -> usize {
-        self.parts.len()
-    }
-
-    /// Reads and encodes a part.
-    ///
-    /// # Errors
-    /// A read of the file failed.
-    ///
-    /// # Panics
-    /// Unless `number` is below [`Parts::count`].
-    pub fn read(&self, number: usize) -> io::Result<Bytes> {
-        let part = self.parts[number].clone();
-        let place = |offset: u64| (offset - part.start) as usize;
-        let mut bytes = vec![0; place(part.end)];
-        self.image.read_image(part.start, &mut bytes).map_err(io::Error::other)?;
-        free_in(&self.free, part.clone()).for_each(|run| bytes[place(run.start)..place(run.end)].fill(0));
-        encode_part(part.start, &bytes)
-    }
 }
 
 /// Decodes a part of an image of `size` bytes, and writes it to its place.

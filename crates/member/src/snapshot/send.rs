@@ -4,14 +4,12 @@
 //! etcd pauses apply while it starts a snapshot. Here every database commit holds exactly the effects of the entries up
 //! to one index. The membership, index and term are read from the same commit as the image, so apply continues.
 
-use std::io;
-
+use api::MemberId;
 use api::pb::raftpb;
-use api::{MemberId, RaftIndex};
-use backend::{Backend, BackendError, ReadView};
+use backend::{Backend, ReadView};
 use bytes::Bytes;
 
-use super::{DIGEST_PREFIX, DiskSnapshot, Parts};
+use super::{DIGEST_PREFIX, DiskSnapshot};
 use crate::cluster::{self, LoadError};
 
 /// Why a snapshot cannot be built.
@@ -53,11 +51,6 @@ impl Outgoing {
         &self.snapshot
     }
 
-    /// The snapshot's index, which is the image's consistent index.
-    pub fn index(&self) -> RaftIndex {
-        RaftIndex(self.snapshot.metadata.as_ref().and_then(|metadata| metadata.index).unwrap_or(0))
-    }
-
     /// Whether the snapshot's membership includes `member`. Raft ignores a snapshot that lacks its receiver, which
     /// happens if the receiver was removed, or its addition is not applied yet.
     pub fn is_for(&self, member: MemberId) -> bool {
@@ -74,34 +67,8 @@ impl Outgoing {
         [DIGEST_PREFIX, &digest.0].concat().into()
     }
 
-    /// Verifies the whole image. Returns the `context` of its MsgSnap, by which the receiver verifies it again, and the
-    /// image in the form that a Quorate member accepts.
-    ///
-    /// # Errors
-    /// The database is damaged, and must not be sent.
-    pub fn verify(&self) -> Result<(Bytes, Parts), BackendError> {
-        let (digest, free) = self.image.verify_and_find_free()?;
-        Ok((Outgoing::context(digest), Parts::new(self.image.clone(), free)))
-    }
-
-    /// As [`ReadView::read_image`].
-    ///
-    /// # Errors
-    /// A read of the file failed.
-    pub fn read_image(&self, at: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.image.read_image(at, out)
-    }
-
     /// Length of the database image, in bytes.
     pub fn image_size(&self) -> u64 {
         self.image.image_size()
-    }
-
-    /// Streams the database image in chunks. It may run on any thread, and blocks no writer.
-    ///
-    /// # Errors
-    /// `BackendError::Image` with the error of `chunk`.
-    pub fn write_image(&self, chunk: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<(), BackendError> {
-        self.image.write_image(chunk)
     }
 }

@@ -5,14 +5,11 @@
 
 mod changer;
 mod restore;
-mod text;
 
 use api::pb::raftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 pub use changer::Changer;
 pub(crate) use restore::{equivalent, restore};
-pub use text::parse_changes;
-pub(crate) use text::show_changes;
 
 /// Why a change is rejected. The messages match Go raft's, because its test scripts print them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

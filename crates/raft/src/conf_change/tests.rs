@@ -106,10 +106,6 @@ proptest! {
         }
     }
 
-    #[test]
-    fn text_form_round_trips(changes in changes()) {
-        prop_assert_eq!(parse_changes(&show_changes(&changes)), Ok(changes));
-    }
 }
 
 #[test]
@@ -154,17 +150,6 @@ fn unknown_change_type_is_rejected() {
     .simple(&[change])
     .expect_err("type 7");
     assert_eq!(error.to_string(), "unexpected conf type 7");
-}
-
-#[test]
-fn parse_errors_name_the_invalid_token() {
-    for (text, expected) in [
-        ("v", "unknown token v"),
-        ("v1 x2", "unknown input: x2"),
-        ("v1 lz", "strconv.ParseUint: parsing \"z\": invalid syntax"),
-    ] {
-        assert_eq!(parse_changes(text).expect_err(text).to_string(), expected);
-    }
 }
 
 #[test]

@@ -11,17 +11,9 @@ use member::limits::MAX_LEARNERS;
 use member::{Member, MemberChange};
 
 use super::Membership;
+use super::members::LearnerLimit;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-
-pub(crate) struct LearnerLimit {
-    /// `--max-learners`
-    pub local: usize,
-    /// `--assume-equal-max-learners`
-    pub assume_equal: bool,
-    /// Held from the check until the learner is added, so that concurrent requests see each other.
-    pub adding: tokio::sync::Mutex<()>,
-}
 
 impl Membership {
     /// `--max-learners`

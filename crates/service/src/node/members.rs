@@ -13,7 +13,6 @@ use telemetry::log::{self, error_field, field};
 use tokio::sync::oneshot;
 
 use super::leadership::time_left;
-use super::learners::LearnerLimit;
 use super::{Callers, Damage, Leadership, Local, Proposer, Reads, TransportSlot, encode};
 use crate::auth::Caller;
 use crate::peer_client::{LocalIdentity, PeerIdentity, Peers, Promotion};
@@ -362,4 +361,13 @@ fn certificate_not_forwardable(leader: &Member) -> Status {
 /// Converts members for a response to a client.
 pub(crate) fn to_pb(members: Vec<Member>) -> Vec<api::pb::etcdserverpb::Member> {
     members.iter().map(Member::to_pb).collect()
+}
+
+pub(crate) struct LearnerLimit {
+    /// `--max-learners`
+    pub local: usize,
+    /// `--assume-equal-max-learners`
+    pub assume_equal: bool,
+    /// Held from the check until the learner is added, so that concurrent requests see each other.
+    pub adding: tokio::sync::Mutex<()>,
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::pb::etcdserverpb as pb;
 use api::pb::leasepb;
 use api::{ClusterId, LeaseId, MemberId};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use gateway::{Body, BoxFuture, Versions, response, version_json};
 use host::failpoint;
 use http::header::{self, HeaderValue};
@@ -18,6 +18,7 @@ use member::{LeaseError, Member, Witness};
 use prost::Message;
 use serde::Deserialize;
 
+use super::body::{members_json, read_body};
 use super::healing::Healing;
 use crate::peer_client::calls::NOT_A_LEARNER;
 use crate::peer_client::failed_start::{self, FailedStart};
@@ -332,19 +333,6 @@ impl PeerEndpoints {
     }
 }
 
-/// Encodes the body of `/members`.
-pub fn members_json(members: &[Member]) -> Bytes {
-    let mut json = BytesMut::from(&b"["[..]);
-    for (index, member) in members.iter().enumerate() {
-        if index > 0 {
-            json.extend_from_slice(b",");
-        }
-        json.extend_from_slice(&member.to_json());
-    }
-    json.extend_from_slice(b"]\n");
-    json.freeze()
-}
-
 fn malformed() -> Response<Body> {
     response::error(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
@@ -360,17 +348,4 @@ fn require_method(method: &Method, allowed: Method, name: &'static str) -> Resul
     let mut response = response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(name));
     Err(Box::new(response))
-}
-
-/// Collects a body of at most `limit` bytes.
-pub(super) async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, Response<Body>> {
-    let mut all = BytesMut::new();
-    while let Some(chunk) = body.chunk().await {
-        let chunk = chunk.map_err(|_| response::error(StatusCode::BAD_REQUEST, "error reading body"))?;
-        if all.len() + chunk.len() > limit {
-            return Err(response::error(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"));
-        }
-        all.extend_from_slice(&chunk);
-    }
-    Ok(all.freeze())
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::endpoints::members_json;
+use super::body::members_json;
 use crate::node::{Local, Node, TransportSlot};
 use crate::peer_client::Peers;
 use crate::peer_client::calls::members_from_json;

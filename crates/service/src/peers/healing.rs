@@ -19,7 +19,7 @@ use prost::Message;
 use telemetry::log::{self, field};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::endpoints::{members_json, read_body};
+use super::body::{members_json, read_body};
 use crate::node::{DatabaseCopy, Node};
 use crate::peer_client::CLUSTER_ID;
 use crate::peer_client::healing::{

@@ -1,5 +1,6 @@
 //! The peer port: the Raft transport's view of the member, the other endpoints, and the checks of a starting member.
 
+mod body;
 pub(crate) mod endpoints;
 pub(crate) mod first_contact;
 pub(crate) mod healing;
@@ -12,5 +13,6 @@ pub(crate) mod succession;
 mod tests;
 pub(crate) mod transport;
 
+pub use body::members_json;
 pub(crate) use endpoints::PeerEndpoints;
 pub(crate) use member::NodeMember;

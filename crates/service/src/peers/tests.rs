@@ -409,7 +409,7 @@ async fn connections_use_the_configured_local_address() {
 async fn serve_without_status(statuses: [(&'static str, u16); 2], changes_cluster: bool) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let members = super::endpoints::members_json(&[Member {
+    let members = super::body::members_json(&[Member {
         id: 7,
         peer_urls: vec![url.clone()],
         ..Member::default()

@@ -1,6 +1,5 @@
 //! The queues between the handlers and the member's threads. This module depends on neither.
 
-mod cold;
 mod combiner;
 #[cfg(test)]
 mod combiner_tests;
@@ -8,6 +7,7 @@ mod commands;
 #[cfg(test)]
 mod loom_model;
 pub(crate) mod pool;
+mod pools;
 mod wakeups;
 
 /// The primitives that `loom_model` replaces.
@@ -27,7 +27,8 @@ use member::ApplyCommand;
 pub(crate) use combiner::{Batch, Combiner, Machine, Tick};
 pub(crate) use commands::{CommitCommand, RaftCommand};
 pub(crate) use commands::{Defragmented, LogCommand};
-pub(crate) use pool::{Client, Pool, Pools};
+pub(crate) use pool::{Client, Pool};
+pub(crate) use pools::Pools;
 pub(crate) use wakeups::deliver_wakeups;
 pub(crate) use wakeups::{Waiter, Wakeups};
 

@@ -12,7 +12,6 @@ use api::{Error, Status};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-use super::cold::ColdPools;
 use super::spawn;
 
 /// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
@@ -177,34 +176,6 @@ impl Pool {
         }
         self.shared.wake.notify_one();
         done.await.map_err(|_| Error::Stopped.into())
-    }
-}
-
-/// The pools for work that would block all connections of a connection thread.
-pub(crate) struct Pools {
-    /// Reads that visit many keys or return many bytes, one chunk per task.
-    pub reads: Pool,
-    /// Reads that visit more keys than Kubernetes' largest page.
-    pub exports: Pool,
-    /// Scans of all data, such as hashes.
-    pub scans: Pool,
-    /// bcrypt, which is slow by design.
-    pub passwords: Pool,
-    /// For reads that wait for the disk.
-    pub cold: ColdPools,
-}
-
-impl Pools {
-    pub(crate) fn start() -> Pools {
-        let cores = host::workers();
-        Pools {
-            cold: ColdPools::start(),
-            reads: Pool::start("read", cores.max(2), true),
-            exports: Pool::start("export", cores.div_ceil(2).max(2), true),
-            scans: Pool::start("scan", 1, true),
-            // Normal priority: using at most half of the cores protects other work enough.
-            passwords: Pool::start("password", cores.div_ceil(2), false),
-        }
     }
 }
 

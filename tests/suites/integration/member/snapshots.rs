@@ -93,8 +93,28 @@ fn take(leader: &mut Node) -> Outgoing {
 }
 
 /// Stores the image as the receiver's transport does.
+fn index_of(outgoing: &Outgoing) -> api::RaftIndex {
+    api::RaftIndex(outgoing.snapshot().metadata.as_ref().expect("metadata").index())
+}
+
+/// The context and the parts that the product's sender makes of an image.
+fn split(outgoing: &Outgoing) -> (bytes::Bytes, Vec<bytes::Bytes>) {
+    let (size, mut image) = (outgoing.image_size(), backend::VerifiedImage::new(outgoing.view()).expect("intact"));
+    let digest = std::iter::repeat_with(|| image.prepare(size).expect("intact"))
+        .flatten()
+        .next()
+        .expect("a digest");
+    let free = image.long_free_runs(member::PART_BYTES).expect("intact");
+    let parts = member::part_places(size, &free).into_iter().map(|place| {
+        let mut bytes = vec![0; (place.end - place.start) as usize];
+        image.read(place.start, &mut bytes).expect("intact");
+        member::encode_part(place.start, &bytes).expect("compresses")
+    });
+    (Outgoing::context(digest), parts.collect())
+}
+
 fn write_image(disk: &DynDisk, outgoing: &Outgoing, config: &Config) -> std::io::Result<()> {
-    let (tmp, index) = (config.snap_dir().join("tmp1"), outgoing.index().0);
+    let (tmp, index) = (config.snap_dir().join("tmp1"), index_of(outgoing).0);
     let image = disk.open(&tmp, OpenMode::CreateIfMissing(0o600))?;
     let mut at = 0;
     let mut write = |chunk: &[u8]| {
@@ -102,7 +122,7 @@ fn write_image(disk: &DynDisk, outgoing: &Outgoing, config: &Config) -> std::io:
         at += chunk.len() as u64;
         Ok(())
     };
-    outgoing.write_image(&mut write).map_err(std::io::Error::other)?;
+    outgoing.view().write_image(&mut write).map_err(std::io::Error::other)?;
     assert_eq!(at, outgoing.image_size());
     image.sync_data()?;
     disk.rename(&tmp, &wal::snap::database_path(&config.snap_dir(), index))?;
@@ -140,7 +160,7 @@ fn a_snapshot_reflects_exactly_one_commit() {
     send_random_requests(&mut leader, &mut rng, 30);
     let outgoing = take(&mut leader);
     let applied = leader.parts.progress.applied();
-    assert_eq!(outgoing.index(), applied);
+    assert_eq!(index_of(&outgoing), applied);
     let metadata = outgoing.snapshot().metadata.clone().expect("metadata");
     assert_eq!(metadata.term, Some(leader.parts.progress.term().0));
     let conf_state = metadata.conf_state.expect("a conf state");
@@ -161,14 +181,14 @@ fn a_snapshot_reflects_exactly_one_commit() {
         image.extend_from_slice(chunk);
         Ok(())
     };
-    outgoing.write_image(&mut keep).expect("an image");
+    outgoing.view().write_image(&mut keep).expect("an image");
     disk.install_file(Path::new("/db"), &image).expect("a file");
     let (backend, _committer) =
         backend::Backend::open(&disk.dyn_disk(), Path::new("/db"), backend::Options::default()).expect("opens");
     assert_eq!(backend.consistent_index(), applied);
     // A new snapshot also excludes the entries that the database has not committed yet.
     let stale = Outgoing::take(&leader.parts.backend).expect("a snapshot");
-    assert_eq!(stale.index(), RaftIndex(applied.0 + 1));
+    assert_eq!(index_of(&stale), RaftIndex(applied.0 + 1));
 }
 
 #[test]
@@ -179,14 +199,14 @@ fn every_handle_sees_the_installed_snapshot() {
     let mut node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
     let first = take(&mut leader);
     receive(&mut node, &disk.dyn_disk(), &config, &leader, &first).expect("keeps running");
-    assert_eq!(node.parts.progress.applied(), first.index());
+    assert_eq!(node.parts.progress.applied(), index_of(&first));
     let response = node
         .sent
         .iter()
         .find(|message| message.r#type == Some(MessageType::MsgAppResp as i32));
     assert_eq!(
         response.and_then(|message| message.index),
-        Some(first.index().0),
+        Some(index_of(&first).0),
         "the snapshot is acknowledged"
     );
     assert_eq!(member_state(&mut node), member_state(&mut leader));
@@ -216,7 +236,7 @@ fn every_handle_sees_the_installed_snapshot() {
     let (own, other) = (&node.parts, &leader.parts);
     assert_eq!(own.cluster.members(), other.cluster.members());
     assert_eq!(own.cluster.version(), other.cluster.version());
-    assert_eq!(own.backend.consistent_index(), second.index());
+    assert_eq!(own.backend.consistent_index(), index_of(&second));
     assert_eq!(
         own.backend.view().hash().expect("a hash"),
         other.backend.view().hash().expect("a hash")
@@ -227,7 +247,7 @@ fn every_handle_sees_the_installed_snapshot() {
 
     // Entries after the snapshot are written to the new file.
     let entry = member::Committed {
-        index: RaftIndex(second.index().0 + 1),
+        index: RaftIndex(index_of(&second).0 + 1),
         term: node.parts.progress.applied_term(),
         kind: EntryKind::Normal,
         data: wrapped_put(&leader, "behind"),
@@ -235,11 +255,11 @@ fn every_handle_sees_the_installed_snapshot() {
     let mut outcome = member::ApplyOutcome::default();
     node.parts.applier.apply(Duration::ZERO, &[entry], &mut outcome).expect("applies");
     node.commit().expect("commits");
-    assert_eq!(node.parts.backend.committed_index(), RaftIndex(second.index().0 + 1));
+    assert_eq!(node.parts.backend.committed_index(), RaftIndex(index_of(&second).0 + 1));
     drop(node);
     let (backend, _committer) =
         backend::Backend::open(&disk.kill().dyn_disk(), &config.db_path(), backend::Options::default()).expect("opens");
-    assert_eq!(backend.consistent_index(), RaftIndex(second.index().0 + 1));
+    assert_eq!(backend.consistent_index(), RaftIndex(index_of(&second).0 + 1));
 }
 
 fn wrapped_put(leader: &Node, key: &str) -> Bytes {
@@ -313,9 +333,9 @@ fn a_second_image_of_an_index_replaces_the_first_only_if_it_is_valid() {
     let (disk, config) = (SimDisk::new(), learner_config(&leader));
     let _node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
     let (outgoing, file) = (take(&mut leader), file(&disk.dyn_disk(), &config));
-    let (index, incoming) = (outgoing.index().0, Incoming::new(outgoing.snapshot().clone()));
+    let (index, incoming) = (index_of(&outgoing).0, Incoming::new(outgoing.snapshot().clone()));
     let mut bytes = vec![0; outgoing.image_size() as usize];
-    outgoing.read_image(0, &mut bytes).expect("reads");
+    outgoing.view().read_image(0, &mut bytes).expect("reads");
     let accept = |bytes: &[u8]| {
         let mut image = wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), index, 1).expect("begins");
         image.write(bytes).expect("writes");
@@ -335,12 +355,12 @@ fn an_image_with_a_corrupt_list_of_buckets_is_rejected() {
     let (config, outgoing) = (learner_config(&leader), take(&mut leader));
     let hash = leader.parts.backend.view().hash().expect("a hash");
     let mut intact = vec![0; outgoing.image_size() as usize];
-    outgoing.read_image(0, &mut intact).expect("reads");
+    outgoing.view().read_image(0, &mut intact).expect("reads");
     // Each list starts its page, and this is its last empty bucket. Free pages hold older lists.
     let ends = (0..intact.len()).filter(|at| intact[*at..].starts_with(b"members_removed"));
     let offsets: Vec<usize> = ends.flat_map(|end| end - end % PAGE..=end).collect();
 
-    for context in [Some(outgoing.verify().expect("a digest").0), None] {
+    for context in [Some(Outgoing::context(outgoing.view().verify().expect("a digest"))), None] {
         let has_digest = context.is_some();
         let incoming = Incoming::of(&raftpb::Message {
             snapshot: Some(outgoing.snapshot().clone()),
@@ -351,7 +371,7 @@ fn an_image_with_a_corrupt_list_of_buckets_is_rejected() {
         for offset in &offsets {
             let disk = SimDisk::new();
             let file = file(&disk.dyn_disk(), &config);
-            let path = file.received(outgoing.index().0);
+            let path = file.received(index_of(&outgoing).0);
             disk.install_file(&path, &intact).expect("installs");
             disk.flip_bits(&path, *offset as u64, 1);
             if incoming.check(&file).is_err() {
@@ -384,7 +404,7 @@ fn with_corrupt_bucket_name(disk: &SimDisk, config: &Config) -> (Node, Outgoing)
 #[test]
 fn a_member_that_has_lost_an_empty_bucket_sends_no_snapshot() {
     let (_node, outgoing) = with_corrupt_bucket_name(&SimDisk::new(), &config("m0", 1000));
-    let error = outgoing.verify().err().expect("is damaged").to_string();
+    let error = outgoing.view().verify().expect_err("is damaged").to_string();
     assert!(error.contains("is missing"), "{error}");
 }
 
@@ -427,14 +447,14 @@ fn only_a_failed_sync_of_the_snap_directory_is_fatal() {
     let (config, outgoing) = (learner_config(&leader), take(&mut leader));
     let incoming = Incoming::new(outgoing.snapshot().clone());
     let mut bytes = vec![0; outgoing.image_size() as usize];
-    outgoing.read_image(0, &mut bytes).expect("reads");
+    outgoing.view().read_image(0, &mut bytes).expect("reads");
     let mut fatal = Vec::new();
     for call in 1.. {
         let disk = SimDisk::new();
         let _node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
         let file = file(&disk.dyn_disk(), &config);
         let mut image =
-            wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), outgoing.index().0, 1).expect("begins");
+            wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), index_of(&outgoing).0, 1).expect("begins");
         image.write(&bytes).expect("writes");
         let failing_call = disk.calls() + call;
         disk.fault_at(failing_call, Fault::Errno(world::sim::EIO));
@@ -474,8 +494,7 @@ fn parts_omit_free_pages_and_are_accepted_in_any_order_but_only_complete() {
     let (disk, config) = (SimDisk::new(), learner_config(&leader));
     let _node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
     let (outgoing, file) = (take(&mut leader), file(&disk.dyn_disk(), &config));
-    let (size, (context, parts)) = (outgoing.image_size(), outgoing.verify().expect("intact"));
-    let parts = Vec::from_iter((0..parts.count()).map(|number| parts.read(number).expect("reads")));
+    let (size, (context, parts)) = (outgoing.image_size(), split(&outgoing));
     let sent: usize = parts.iter().map(Bytes::len).sum();
     assert!(
         size > 15 << 20 && parts.len() < 8 && sent < (10 << 20) + (64 << 10),
@@ -488,7 +507,8 @@ fn parts_omit_free_pages_and_are_accepted_in_any_order_but_only_complete() {
         context,
         ..raftpb::Message::default()
     });
-    let begin = || wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), outgoing.index().0, 1).expect("begins");
+    let begin =
+        || wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), index_of(&outgoing).0, 1).expect("begins");
     let accept = |parts: Vec<&Bytes>| {
         let mut image = begin();
         parts
@@ -518,11 +538,11 @@ fn a_missing_stale_or_corrupt_image_is_rejected() {
     let file = file(&disk.dyn_disk(), &config);
     let mut newer = outgoing.snapshot().clone();
     if let Some(metadata) = &mut newer.metadata {
-        metadata.index = Some(outgoing.index().0 + 1);
+        metadata.index = Some(index_of(&outgoing).0 + 1);
     }
     let newer = Incoming::new(newer);
     assert!(matches!(newer.check(&file), Err(ReceiveError::Snap(_))), "no such file");
-    let path = file.received(outgoing.index().0);
+    let path = file.received(index_of(&outgoing).0);
     file.disk.rename(&path, &file.received(newer.index().0)).expect("renames");
     assert!(matches!(newer.check(&file), Err(ReceiveError::Behind { .. })));
     file.disk.rename(&file.received(newer.index().0), &path).expect("renames");

@@ -100,7 +100,7 @@ impl Incarnation {
         } else {
             // Without the digest, as from etcd, an injected bug reaches the checks that it is meant for.
             message.context = None;
-            outgoing.read_image(0, &mut bytes).map_err(stop)?;
+            outgoing.view().read_image(0, &mut bytes).map_err(stop)?;
         }
         match self.injected {
             Some(InjectedBug::SnapshotBehind) => bytes = injected::without_newest_revision(&bytes)?,

@@ -29,9 +29,9 @@ impl Cluster {
         self.with_member(donor, None, |donor, _| {
             donor.parts.committer.commit().map_err(stop)?;
             let image = Outgoing::take(&donor.parts.backend).map_err(stop)?;
-            message.context = Some(image.verify().map_err(stop)?.0);
+            message.context = Some(member::Outgoing::context(image.view().verify().map_err(stop)?));
             bytes.resize(image.image_size() as usize, 0);
-            image.read_image(0, &mut bytes).map_err(stop)?;
+            image.view().read_image(0, &mut bytes).map_err(stop)?;
             message.snapshot = Some(image.snapshot().clone());
             Ok(())
         });

@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
-use raft::{Changer, Tracker, parse_changes};
+use raft::{Changer, Tracker};
 
+use super::changes::parse_changes;
 use super::datadriven::Case;
 
 pub(crate) struct Environment {

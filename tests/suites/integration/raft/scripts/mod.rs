@@ -5,6 +5,7 @@
 //! ignored by default; `.ci/run raft-scripts` runs them. Our own scripts are in `data`, and their expected output also
 //! comes from Go raft. After an intended change, `RAFT_SCRIPTS_REWRITE=1` updates it.
 
+mod changes;
 mod confchange;
 mod datadriven;
 mod interaction;

@@ -1,6 +1,7 @@
 //! Go raft's interaction test environment: script commands drive a single-threaded cluster, and print its log lines and
 //! messages.
 
+mod describe;
 mod network;
 mod nodes;
 mod output;
@@ -8,8 +9,9 @@ mod work;
 
 use api::pb::raftpb::{ConfChange, ConfChangeTransition, ConfChangeV2, Message};
 use bytes::Bytes;
-use raft::{NO_LIMIT, Storage, describe, parse_changes};
+use raft::{NO_LIMIT, Storage};
 
+use super::changes::parse_changes;
 use crate::raft::scripts::datadriven::Case;
 use nodes::Node;
 use output::Output;

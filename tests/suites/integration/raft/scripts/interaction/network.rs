@@ -1,9 +1,9 @@
 //! The commands that deliver, drop and inject messages, and `stabilize`.
 
 use api::pb::raftpb::{Message, MessageType};
-use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Storage, describe};
+use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Storage};
 
-use super::{Environment, NodeIndex};
+use super::{Environment, NodeIndex, describe};
 use crate::raft::scripts::datadriven::Case;
 
 /// Selects the messages to `id` for delivery, or for dropping. Local messages are never dropped.

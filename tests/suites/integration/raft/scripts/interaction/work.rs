@@ -1,9 +1,9 @@
 //! The commands that process a node's `Ready`, and the work of its append and apply threads.
 
 use api::pb::raftpb::{HardState, Message, MessageType};
-use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, describe};
+use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD};
 
-use super::{Environment, NodeIndex};
+use super::{Environment, NodeIndex, describe};
 use crate::raft::scripts::datadriven::Case;
 
 type Work = fn(&mut Environment, NodeIndex) -> Result<(), String>;

@@ -1,9 +1,10 @@
-//! Passes reads that meet a cold page to threads that only wait for the disk. A read may therefore run twice.
+//! A member's thread pools. A read that meets a cold page passes to threads that only wait for the disk, so it may run
+//! twice.
 
 use api::Status;
 use world::cold::if_cached;
 
-use super::{Client, Pool, Pools};
+use super::{Client, Pool};
 
 /// Enough requests to keep a network volume busy, and few enough that a sync of the WAL does not queue long after them.
 const SHORT_READ_THREADS: usize = 12;
@@ -92,6 +93,34 @@ impl Pools {
         match self.reads.run(client, move || if_cached(&read).ok_or(read)).await? {
             Ok(result) => Ok(result),
             Err(read) => self.cold.long.run(client, read).await,
+        }
+    }
+}
+
+/// The pools for work that would block all connections of a connection thread.
+pub(crate) struct Pools {
+    /// Reads that visit many keys or return many bytes, one chunk per task.
+    pub reads: Pool,
+    /// Reads that visit more keys than Kubernetes' largest page.
+    pub exports: Pool,
+    /// Scans of all data, such as hashes.
+    pub scans: Pool,
+    /// bcrypt, which is slow by design.
+    pub passwords: Pool,
+    /// For reads that wait for the disk.
+    pub cold: ColdPools,
+}
+
+impl Pools {
+    pub(crate) fn start() -> Pools {
+        let cores = host::workers();
+        Pools {
+            cold: ColdPools::start(),
+            reads: Pool::start("read", cores.max(2), true),
+            exports: Pool::start("export", cores.div_ceil(2).max(2), true),
+            scans: Pool::start("scan", 1, true),
+            // Normal priority: using at most half of the cores protects other work enough.
+            passwords: Pool::start("password", cores.div_ceil(2), false),
         }
     }
 }

@@ -1,43 +1,35 @@
-//! Text forms of changes: `v1 l2 r3 u4` in test scripts, and `ConfChangeAddNode(1)` for diagnostics.
+//! The text form of configuration changes in the scripts: `v1 l2 r3 u4`.
 
 use std::fmt::Write;
 
 use api::pb::raftpb::{ConfChangeSingle, ConfChangeType};
 
-use super::single;
-
-/// An invalid token in a list of changes.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ParseChangesError {
-    #[error("unknown token {0}")]
-    Token(String),
-    #[error("unknown input: {0}")]
-    Letter(String),
-    #[error("strconv.ParseUint: parsing \"{0}\": invalid syntax")]
-    Number(String),
-}
-
 /// Parses `v1 l2 r3 u4`: add voter, add learner, remove, update.
 ///
 /// # Errors
 /// A token is not one of those letters followed by a node ID.
-pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesError> {
+pub(crate) fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, String> {
     text.split_whitespace()
         .map(|token| {
             let mut letters = token.chars();
             let (letter, number) = (letters.next(), letters.as_str());
             if number.is_empty() {
-                return Err(ParseChangesError::Token(token.to_owned()));
+                return Err(format!("unknown token {token}"));
             }
             let kind = match letter {
                 Some('v') => ConfChangeType::ConfChangeAddNode,
                 Some('l') => ConfChangeType::ConfChangeAddLearnerNode,
                 Some('r') => ConfChangeType::ConfChangeRemoveNode,
                 Some('u') => ConfChangeType::ConfChangeUpdateNode,
-                _ => return Err(ParseChangesError::Letter(token.to_owned())),
+                _ => return Err(format!("unknown input: {token}")),
             };
-            let id = number.parse().map_err(|_| ParseChangesError::Number(number.to_owned()))?;
-            Ok(single(kind, id))
+            let id = number
+                .parse()
+                .map_err(|_| format!("strconv.ParseUint: parsing {number:?}: invalid syntax"))?;
+            Ok(ConfChangeSingle {
+                r#type: Some(kind as i32),
+                node_id: Some(id),
+            })
         })
         .collect()
 }
