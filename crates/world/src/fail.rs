@@ -16,7 +16,8 @@ pub use registry::{Error, Point, arm_from_env, list, point, remove, set_and_then
 /// The failpoints of etcd 3.7.4 (`tests/data/contract/failpoints.tsv`) that Quorate has, each at the equivalent step.
 /// The others are not listed, so that no test waits for one that cannot fire: those for the copy in etcd's
 /// defragmentation, the end of its Raft loop iteration, and two that only its unit tests use.
-pub(crate) const NAMES: &[&str] = &[
+#[cfg(any(debug_assertions, feature = "failpoints"))]
+const NAMES: &[&str] = &[
     "afterCommit",
     "afterStartDBTxn",
     "afterWritebackBuf",
@@ -62,6 +63,6 @@ pub(crate) const NAMES: &[&str] = &[
 #[cfg(not(any(debug_assertions, feature = "failpoints")))]
 #[inline(always)]
 /// Does nothing, because this build has no failpoints.
-pub(crate) fn point(_name: &'static str) -> Option<String> {
+pub fn point(_name: &'static str) -> Option<String> {
     None
 }

@@ -3,7 +3,7 @@
 
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]
-pub(crate) fn point() {}
+pub fn point() {}
 
 #[cfg(any(test, feature = "sim"))]
 pub use simulated::{point, with};

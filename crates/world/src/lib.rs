@@ -18,7 +18,9 @@ pub use os::kill_timer::KillTimer;
 pub use os::page_cache::load_into_cache;
 pub use os::read_errors::survive_read_errors;
 pub use os::{OsClock, OsDisk, SplitMix, anonymous_rss_bytes, local_offset_seconds, lock_holder, trim_heap};
-pub use recovery::{RecoveryPath, mark, take_recovery_counts, uncounted};
+pub use recovery::{RecoveryPath, mark};
+#[cfg(any(test, feature = "sim"))]
+pub use recovery::{take_recovery_counts, uncounted};
 
 use std::sync::Arc;
 

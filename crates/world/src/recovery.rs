@@ -52,7 +52,7 @@ recovery_paths! {
 /// Marks the start of a recovery path.
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]
-pub(crate) fn mark(_path: RecoveryPath) {}
+pub fn mark(_path: RecoveryPath) {}
 
 #[cfg(any(test, feature = "sim"))]
 pub use counted::{mark, take_recovery_counts, uncounted};
