@@ -65,25 +65,6 @@ Without access to the cluster, `lookup` finds nothing, and .Facts.canRead is fal
 {{- $_ = set $facts "shrinks" (gt $before (int .Values.replicas)) }}
 {{- end }}
 
-{{/* What .Facts.peers was for the running release. Before 0.4.0, the ConfigMap did not record it. */}}
-{{- define "quorate.runningPeers" -}}
-{{- $source := .Facts.config.peers }}
-{{- range dig "spec" "template" "spec" "volumes" list .Facts.set }}
-{{- if and (not $source) (eq .name "peer") .secret }}
-{{- $marks := lookup "v1" "Secret" $.Release.Namespace .secret.secretName | dig "metadata" "annotations" dict }}
-{{- $source = print "secret/" .secret.secretName }}
-{{- if eq .secret.secretName (print $.Facts.fullname "-peer") }}
-{{- if hasKey $marks "quorate/subject" }}
-{{- $source = "generated" }}
-{{- else if not $.Values.tls.existingSecrets.peer }}
-{{- $source = "cert-manager" }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- $source | default .Facts.peers }}
-{{- end }}
-
 {{/*
 `helm upgrade --reuse-values` replaces values.yaml with that of the release's earlier chart, which lacks the newer keys.
 A key that the user has set to null is missing too, so the maps that go to Kubernetes or etcd as a whole stay as they are.

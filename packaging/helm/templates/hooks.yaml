@@ -5,7 +5,7 @@ A rollback runs the hook of the revision that it returns to.
 */}}
 {{- $phases := list "rollback" }}
 {{- /* Without a ready pod, no member can be removed. The checks have allowed that only if it is harmless or forced. */}}
-{{- $peers := include "quorate.runningPeers" . }}
+{{- $peers := .Facts.config.peers | default .Facts.peers }}
 {{- $hasWork := .Facts.shrinks | ternary .Facts.ready (or .Facts.isChanged .Facts.passwordSecret (eq (get .Facts.config "rbac") "true") (ne $peers .Facts.peers)) }}
 {{- if or (not .Facts.canRead) (and $hasWork (not .Facts.isNewCluster)) }}
 {{- $phases = append $phases "upgrade" }}

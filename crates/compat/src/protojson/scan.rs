@@ -7,6 +7,8 @@ use serde::de::IgnoredAny;
 
 /// The maximum nesting of arrays and objects, as in Go. serde_json skips a value without recursion, and with no limit.
 const MAX_DEPTH: usize = 10_000;
+/// Up to this size, an incomplete value is checked after each chunk.
+const SMALL_VALUE_BYTES: usize = 4096;
 
 /// Why a stream has no next value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,8 +88,9 @@ impl Values {
                 return Err(ScanError::TooLarge { limit: self.limit });
             }
             None if !self.ended => {
-                // A malformed value may never end. Checking it whenever it has doubled keeps the total time linear.
-                if pending.len() > 2 * self.checked {
+                // A malformed value may never end. A large one is checked only whenever it has doubled, which keeps the
+                // total time linear.
+                if pending.len() <= SMALL_VALUE_BYTES || pending.len() > 2 * self.checked {
                     check_prefix(pending)?;
                     self.checked = pending.len();
                 }

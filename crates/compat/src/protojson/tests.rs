@@ -113,6 +113,15 @@ fn rejects_a_malformed_value_before_it_ends() {
 }
 
 #[test]
+fn rejects_a_small_value_in_the_chunk_that_makes_it_malformed() {
+    let mut values = Values::new(100);
+    values.push(br#"{"key":"Zm9v""#);
+    assert_eq!(values.next(), Ok(Next::NeedMore));
+    values.push(b" x");
+    assert!(matches!(values.next(), Err(ScanError::Syntax(_))));
+}
+
+#[test]
 fn accepts_a_value_that_is_split_anywhere() {
     let body = br#" {"x":[-1.5e+400,true,"}\\\"\ud83d\ude00\\"],"ID":9.223372036854775807E18}"#;
     for at in 0..body.len() {

@@ -357,7 +357,7 @@ async fn obstacle_to_restart(context: &Context, settings: Settings, peer_url: &s
 fn check_releases(evidence: &Evidence) -> Result<(), Exit> {
     for probe in &evidence.probes {
         if let Some(release) = probe.quorate_release()
-            && ["0.1.", "0.2.", "0.3."].iter().any(|old| release.starts_with(old))
+            && ["0.2.", "0.3."].iter().any(|old| release.starts_with(old))
         {
             let member = printable(&format!("the member at {} runs Quorate {release}", probe.endpoint));
             return Err(Exit::new(

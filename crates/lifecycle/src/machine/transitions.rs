@@ -137,7 +137,7 @@ impl Lifecycle {
         }
     }
 
-    /// Whether the member must postpone its disk snapshots ([`member::Progress::hold_snapshots`]).
+    /// Whether the member must postpone its disk snapshots ([`member::Progress::snapshots`]).
     pub fn holds_snapshots(&self) -> bool {
         matches!(&self.pending, Pending::Repair(repair) if repair.has_donor())
     }

@@ -243,7 +243,7 @@ pub(crate) fn start(node: &Node, mut machines: Machines, queues: Queues, setting
 }
 
 impl Threads {
-    /// As [`Threads::ready`], for another task.
+    /// Completes when the member's attributes are applied, and so all entries before them.
     pub(crate) fn readiness(&self) -> impl Future<Output = ()> + use<> {
         let mut ready = self.ready.clone();
         // The sender lives until `stop`.
