@@ -5,27 +5,33 @@ use compat::strconv::quote;
 use telemetry::log::Rotation;
 
 use crate::Config;
+use crate::validate::{Invalid, invalid};
 
 impl Config {
     /// `None` without `--audit-log`.
     ///
     /// # Errors
     /// The text names the invalid flag.
-    pub fn audit(&self) -> Result<Option<(Policy, Rotation)>, String> {
+    pub fn audit(&self) -> Result<Option<(Policy, Rotation)>, Invalid> {
         let level = Level::parse(&self.audit_level).ok_or_else(|| {
-            format!("--audit-level must be admin, writes or all (set to {})", quote(&self.audit_level))
+            let text = format!("--audit-level must be admin, writes or all (set to {})", quote(&self.audit_level));
+            Invalid::new(&["audit-level"], text)
         })?;
         let path = self.audit_log.as_str();
         if path.is_empty() {
             return Ok(None);
         } else if path.starts_with("--") {
-            return Err(format!("--audit-log needs a path, and is followed by {}", quote(path)));
+            return invalid(
+                &["audit-log"],
+                format!("--audit-log needs a path, and is followed by {}", quote(path)),
+            );
         } else if ["stderr", "default", "systemd/journal"].contains(&path)
             || self.log_outputs.iter().any(|log| log == path)
         {
-            return Err(format!(
-                "--audit-log={path} would mix it with the member's log; use an output of its own"
-            ));
+            return invalid(
+                &["audit-log"],
+                format!("--audit-log={path} would mix it with the member's log; use an output of its own"),
+            );
         }
         let policy = Policy {
             level,
@@ -33,8 +39,12 @@ impl Config {
             prefixes: entries(&self.audit_prefixes),
             excluded_prefixes: entries(&self.audit_exclude_prefixes),
         };
-        let rotation = Rotation::parse_strict(&self.audit_log_rotation_config_json)
-            .map_err(|error| format!("invalid --audit-log-rotation-config-json: {error}"))?;
+        let rotation = Rotation::parse_strict(&self.audit_log_rotation_config_json).or_else(|error| {
+            invalid(
+                &["audit-log-rotation-config-json"],
+                format!("invalid --audit-log-rotation-config-json: {error}"),
+            )
+        })?;
         Ok(Some((policy, rotation)))
     }
 
@@ -90,7 +100,7 @@ mod tests {
             config.audit_log = "audit.log".to_owned();
             assert!(config.audit().is_ok_and(|audit| audit.is_some()));
             crate::flags::find(flag).unwrap().set(&mut config, value).unwrap();
-            let error = config.audit().unwrap_err();
+            let error = config.audit().unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -174,7 +174,7 @@ fn resolve(line: &mut CommandLine, environment: &[(String, String)]) -> Result<(
                 log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
             }
         }
-        checked.inspect_err(|error| contents.log_locations(&file, &error.to_string()))?;
+        checked.inspect_err(|error| contents.log_locations(&file, error.flags()))?;
         log::info(
             "loaded server configuration, other configuration command line flags and environment variables will be \
              ignored if provided",
@@ -240,8 +240,9 @@ fn from_command_line(
         config.initial_cluster.clear();
     }
     if config.discovery_fallback == "proxy" {
-        return Err(Invalid::Setting(
-            "v2 proxy is deprecated, and --discovery-fallback can't be configured as 'proxy'".to_owned(),
+        return Err(Invalid::new(
+            &["discovery-fallback"],
+            "v2 proxy is deprecated, and --discovery-fallback can't be configured as 'proxy'",
         )
         .into());
     }

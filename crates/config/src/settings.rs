@@ -6,6 +6,7 @@
 use super::feature_gates::FeatureGates;
 use super::flags;
 use crate::feature_gates::Feature;
+use crate::validate::{Invalid, invalid};
 use compat::duration::GoDuration;
 use compat::url::Url;
 use std::collections::BTreeSet;
@@ -334,10 +335,11 @@ impl Config {
     ///
     /// # Errors
     /// A message that names the invalid flag.
-    pub fn backup_target(&self) -> Result<backup::Target, String> {
-        let target = backup::Target::open(&self.backup_to).map_err(|error| format!("--backup-to={error}"))?;
+    pub fn backup_target(&self) -> Result<backup::Target, Invalid> {
+        let target = backup::Target::open(&self.backup_to)
+            .or_else(|error| invalid(&["backup-to"], format!("--backup-to={error}")))?;
         let recipients = backup::Recipients::parse(&self.backup_recipients)
-            .map_err(|error| format!("--backup-recipients: {error}"))?;
+            .or_else(|error| invalid(&["backup-recipients"], format!("--backup-recipients: {error}")))?;
         Ok(target.sealed_for(recipients))
     }
 

@@ -114,8 +114,8 @@ fn log_invalid_setting(path: &str, key: &str, line: usize) {
 /// The settings of a configuration file, with their locations.
 pub(crate) struct Contents {
     pub config: Config,
-    /// Each known key in the file, with its value if that is a string, and its line.
-    found: Vec<(&'static str, String, usize)>,
+    /// Each known setting in the file, and its line.
+    found: Vec<(&'static Flag, usize)>,
     /// Unknown keys and their lines.
     unknown: Vec<(String, usize)>,
     missing_units: Vec<MissingUnit>,
@@ -156,14 +156,10 @@ impl Contents {
         }
     }
 
-    /// Logs the location of each setting whose key or quoted value occurs in the validation error `message`.
-    pub(crate) fn log_locations(&self, path: &str, message: &str) {
-        let dashed = message.replace(' ', "-");
-        for (key, text, line) in &self.found {
-            let named = key.contains('-') && dashed.contains(key);
-            if named || !text.is_empty() && message.contains(&quote(text)) {
-                log_invalid_setting(path, key, *line);
-            }
+    /// Logs the location of each of these flags that the file sets.
+    pub(crate) fn log_locations(&self, path: &str, flags: &[&str]) {
+        for (flag, line) in self.found.iter().filter(|(flag, _)| flags.contains(&flag.name)) {
+            log_invalid_setting(path, flag.yaml_key().unwrap_or(flag.name), *line);
         }
     }
 }
@@ -366,11 +362,7 @@ impl Contents {
 
     fn setting(&mut self, deferred: &mut Deferred, flag: &'static Flag, node: Node) -> Result<(), FileError> {
         let name = flag.yaml_key().unwrap_or(flag.name);
-        let shown = match &node.value {
-            Value::Text(text) => text.clone(),
-            _ => String::new(),
-        };
-        self.found.push((name, shown, node.line));
+        self.found.push((flag, node.line));
         let is_duration =
             matches!(flag.bind, Bind::Duration(_) | Bind::Period(_)) || durations::unit_of(name).is_some();
         if is_duration && let Some(text) = durations::mistyped(&node) {

@@ -259,3 +259,36 @@ fn a_backup_or_audit_log_that_the_configuration_file_overrides_is_reported() {
         assert!(log.contains(&format!("{flag} has no effect beside --config-file")), "{log}");
     }
 }
+
+#[test]
+fn an_invalid_setting_in_the_configuration_file_is_logged_with_its_line() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("etcd.yaml");
+    for (settings, expected) in [
+        (
+            "heartbeat-interval: 300\nelection-timeout: 1000",
+            &[("heartbeat-interval", 2), ("election-timeout", 3)][..],
+        ),
+        ("zone: maybe\ninitial-cluster-state: maybe", &[("initial-cluster-state", 3)]),
+        ("audit-log: audit\naudit-level: some", &[("audit-level", 3)]),
+    ] {
+        fs::write(&file, format!("name: m0\n{settings}\n")).expect("written");
+        let mut etcd = Command::new(env!("CARGO_BIN_EXE_etcd"));
+        let output = etcd
+            .arg("--config-file")
+            .arg(&file)
+            .current_dir(dir.path())
+            .output()
+            .expect("etcd runs");
+        let log = String::from_utf8_lossy(&output.stderr);
+        let lines = log
+            .lines()
+            .filter(|line| line.contains("invalid setting in the configuration file"));
+        let mut found: Vec<serde_json::Value> = lines.map(|line| serde_json::from_str(line).expect("JSON")).collect();
+        found.sort_by_key(|entry| entry["line"].as_u64());
+        assert_eq!(found.len(), expected.len(), "{log}");
+        for (entry, (key, line)) in found.iter().zip(expected) {
+            assert!(entry["key"] == *key && entry["line"] == *line, "{log}");
+        }
+    }
+}

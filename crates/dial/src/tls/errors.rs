@@ -95,3 +95,37 @@ impl CertificateFault {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certificate_errors_have_a_fault() {
+        let (time, not_after) = (UnixTime::now(), UnixTime::now());
+        for (error, fault) in [
+            (
+                CertificateError::ExpiredContext { time, not_after }.into(),
+                Some(CertificateFault::Expired),
+            ),
+            (
+                Error::AlertReceived(AlertDescription::CertificateExpired),
+                Some(CertificateFault::Expired),
+            ),
+            (CertificateError::UnknownIssuer.into(), Some(CertificateFault::UnknownAuthority)),
+            (
+                Error::AlertReceived(AlertDescription::UnknownCA),
+                Some(CertificateFault::UnknownAuthority),
+            ),
+            (Error::NoCertificatesPresented, Some(CertificateFault::Missing)),
+            (CertificateError::BadSignature.into(), Some(CertificateFault::Other)),
+            (
+                Error::AlertReceived(AlertDescription::BadCertificate),
+                Some(CertificateFault::Other),
+            ),
+            (Error::AlertReceived(AlertDescription::ProtocolVersion), None),
+        ] {
+            assert_eq!(CertificateFault::of(&std::io::Error::other(error.clone())), fault, "{error}");
+        }
+    }
+}

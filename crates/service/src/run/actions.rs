@@ -146,7 +146,7 @@ impl Process {
         if config.backup_to.is_empty() {
             return Ok(());
         }
-        let target = config.backup_target()?.with_history(None);
+        let target = config.backup_target().map_err(|error| error.to_string())?.with_history(None);
         let shown = target.to_string();
         let listed = tokio::task::spawn_blocking(move || target.dirs())
             .await

@@ -185,7 +185,7 @@ fn build_node(
 }
 
 fn open_audit_log(config: &Config, member: MemberId) -> Result<Option<Audit>, String> {
-    let Some((policy, rotation)) = config.audit()? else {
+    let Some((policy, rotation)) = config.audit().map_err(|error| error.to_string())? else {
         return Ok(None);
     };
     let fields = [

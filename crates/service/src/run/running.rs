@@ -325,7 +325,7 @@ async fn defragment_at_startup(backend: &backend::Backend, commits: &Commits, th
 fn start_backup(node: &Arc<Node>, config: &Config, settings: Settings) -> Result<Option<Backup>, RunError> {
     let Some(hold) = settings.backup else { return Ok(None) };
     let backup_settings = backup::Settings {
-        target: config.backup_target().map_err(RunError::Backup)?,
+        target: config.backup_target().map_err(|error| RunError::Backup(error.to_string()))?,
         interval: config.backup_interval.to_std(),
         keep: config.backup_keep.to_std(),
         member_dir: settings.snap_dir.with_file_name(""),
