@@ -124,7 +124,8 @@ impl Audit {
         pending.remember(id);
     }
 
-    /// A tracked call has failed or was cancelled. Unless its entry is applied by `due`, it is recorded without a result.
+    /// A tracked call has failed or was cancelled. Unless its entry is applied by `due`, it is recorded without a
+    /// result.
     pub fn abandon(&self, id: u64, method: Method, message: &Bytes, error: &Status, due: Duration) {
         let Some(tracked) = self.pending.lock().abandon(id) else { return };
         let outcome = Outcome::of_unapplied(error);

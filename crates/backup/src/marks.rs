@@ -75,8 +75,8 @@ impl Mark {
 
 /// Appends the next segment's marks, without those for entries that `marks` already covers.
 ///
-/// Another member may have uploaded that segment, and its clock may differ. Then nothing is known about the time between
-/// the two members' marks. It is recorded as a clock step, so that a restore to such a time is refused.
+/// Another member may have uploaded that segment, and its clock may differ. Then nothing is known about the time
+/// between the two members' marks. It is recorded as a clock step, so that a restore to such a time is refused.
 pub fn append_mark(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
     if let Some(last) = marks.last() {
         let covered = next.partition_point(|mark| mark.index <= last.index);
@@ -90,8 +90,8 @@ pub fn append_mark(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
     marks.extend(next);
 }
 
-/// Adds a step to `first`, the first new mark, if its uploader's clock disagrees with the clock of `last`, the last mark
-/// so far. `previous` is the mark before `first` in its own segment.
+/// Adds a step to `first`, the first new mark, if its uploader's clock disagrees with the clock of `last`, the last
+/// mark so far. `previous` is the mark before `first` in its own segment.
 fn record_clock_difference(last: &Mark, previous: &Mark, first: &mut Mark) {
     if previous.index == last.index {
         // Both uploaders have a mark for the same entry, so the two times should be equal.

@@ -1,8 +1,8 @@
 //! A member's life outside its normal service: opening or creating its files, repairs, joins, removal, and the end of a
 //! cluster that a recovery has replaced.
 //!
-//! Like `member`, this crate reads no clock, starts no thread and opens no file directly. [`bootstrap::open`] builds the
-//! state machines of `member` from a data directory, and [`machine::Lifecycle`] decides when they run.
+//! Like `member`, this crate reads no clock, starts no thread and opens no file directly. [`bootstrap::open`] builds
+//! the state machines of `member` from a data directory, and [`machine::Lifecycle`] decides when they run.
 
 mod bootstrap;
 mod join;

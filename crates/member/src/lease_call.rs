@@ -36,7 +36,8 @@ pub enum LeaseOutcome {
     NotFound,
 }
 
-/// What the caller does next. It abandons a wait with [`LeaseEvent::Failed`] when [`LeaseCall::leader`] no longer leads.
+/// What the caller does next. It abandons a wait with [`LeaseEvent::Failed`] when [`LeaseCall::leader`] no longer
+/// leads.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LeaseStep {
     /// Have a quorum confirm leadership, and wait for the entries that grant or revoke the lease.

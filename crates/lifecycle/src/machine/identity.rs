@@ -71,8 +71,8 @@ pub(super) fn check_cluster(
     }
     let Some(token) = status.token else {
         return Err(
-            "runs etcd, or Quorate before 0.3.0, and cannot show its --initial-cluster-token; upgrade it (Quorate to 0.4.0 \
-             first), or add this member yourself (etcdctl member add or replace)"
+            "runs etcd, or Quorate before 0.3.0, and cannot show its --initial-cluster-token; upgrade it \
+             (Quorate to 0.4.0 first), or add this member yourself (etcdctl member add or replace)"
                 .to_owned(),
         );
     };

@@ -57,8 +57,8 @@ impl Member {
         MemberId(self.id)
     }
 
-    /// Whether the member has published its client URLs, which is etcd's test too. [`Member::is_started`] cannot tell for
-    /// an initial member, which has its name from the beginning.
+    /// Whether the member has published its client URLs, which is etcd's test too. [`Member::is_started`] cannot tell
+    /// for an initial member, which has its name from the beginning.
     pub fn has_run(&self) -> bool {
         !self.client_urls.is_empty()
     }

@@ -39,8 +39,8 @@ impl Snapshots {
         self.wanted.load(Ordering::Acquire)
     }
 
-    /// Postpones disk snapshots while a repair fetches a copy of the database. After a snapshot beyond the copy's index,
-    /// the WAL could not continue from the copy.
+    /// Postpones disk snapshots while a repair fetches a copy of the database. After a snapshot beyond the copy's
+    /// index, the WAL could not continue from the copy.
     pub fn hold(&self, is_held: bool) {
         self.is_held.store(is_held, Ordering::SeqCst);
     }

@@ -395,8 +395,8 @@ impl KeyIndex {
         KeepSet { sorted }
     }
 
-    /// Rebuilds the index from the records of the `key` bucket, which must be in bucket order, each with its size. As in
-    /// etcd, a tombstone for a key that is already deleted is ignored. `account` gets each record's change in usage.
+    /// Rebuilds the index from the records of the `key` bucket, which must be in bucket order, each with its size. As
+    /// in etcd, a tombstone for a key that is already deleted is ignored. `account` gets each record's change in usage.
     pub(crate) fn restore<'k>(
         &self,
         entries: impl Iterator<Item = (&'k [u8], Revision, Stored, u32)>,

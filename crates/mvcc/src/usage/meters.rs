@@ -5,8 +5,8 @@
 //! Every write looks its key up on every member, so the layout minimizes cache misses: the meters are the slots of a hash
 //! table, and a lookup compares a 64-bit hash instead of the prefix.
 //!
-//! A prefix can end anywhere in a key, so a lookup tries each length that some prefix has, longest first. The first meter
-//! that it finds links to the meters of the shorter prefixes.
+//! A prefix can end anywhere in a key, so a lookup tries each length that some prefix has, longest first. The first
+//! meter that it finds links to the meters of the shorter prefixes.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};

@@ -81,7 +81,8 @@ impl Leadership {
                 .condition
                 .current_at()
                 .map(|at| self.local.now().saturating_sub(at));
-            // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
+            // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still
+            // admitted.
             if is_leader_lost(leaderless_checks, silence, election_timeout) && !self.local.progress.expects_leader() {
                 self.lost.notify_waiters();
             }

@@ -235,8 +235,8 @@ impl Membership {
         }
     }
 
-    /// Promotes a learner to a voter. The caller must already have passed [`Callers::require_root`]. While the learner is
-    /// catching up, this retries until `deadline`, which saves the client its own retry loop.
+    /// Promotes a learner to a voter. The caller must already have passed [`Callers::require_root`]. While the learner
+    /// is catching up, this retries until `deadline`, which saves the client its own retry loop.
     ///
     /// # Errors
     /// As for `add_member`, and when the learner is not ready in time.

@@ -134,8 +134,8 @@ impl Reads {
     }
 }
 
-/// Waits until the WAL thread reaches a marker in its queue. Health checks use it, because reads still succeed while the
-/// WAL's disk hangs.
+/// Waits until the WAL thread reaches a marker in its queue. Health checks use it, because reads still succeed while
+/// the WAL's disk hangs.
 ///
 /// # Errors
 /// `etcdserver: request timed out`

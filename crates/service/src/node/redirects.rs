@@ -158,8 +158,8 @@ impl Redirects {
         (times_out && self.local.now() >= stall.lasting_from).then_some(stall.cause)
     }
 
-    /// As [`Redirects::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd. A member
-    /// that refuses every key is unhealthy even if no other member could serve its clients.
+    /// As [`Redirects::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd. A
+    /// member that refuses every key is unhealthy even if no other member could serve its clients.
     pub(crate) fn unhealthy_cause(&self) -> Option<Cause> {
         if self.condition.state().health == Health::Distrusted {
             Some(Cause::Damaged)

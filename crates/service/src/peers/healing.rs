@@ -165,7 +165,9 @@ impl Healing {
         let id = MemberId(MemberRequest::decode(body).map_err(|error| error.to_string())?.member);
         let member = self.node.cluster.member(id).ok_or_else(|| format!("{id} is not a member"))?;
         let secret_hash = secret_hash.ok_or_else(|| {
-            format!("the caller gives no proof that it is member {id}; if it runs a release before 0.4.0, upgrade it to 0.4.0 first")
+            format!(
+                "the caller gives no proof that it is member {id}; if it is older than 0.4.0, upgrade it to 0.4.0 first"
+            )
         })?;
         for url in &member.peer_urls {
             let shown = self.node.peers.waiting_header(url, SECRET_HASH, CALLBACK_TIMEOUT).await;

@@ -58,7 +58,8 @@ impl Pools {
         run_with_room(&self.cold.previous_values, client, read).await
     }
 
-    /// Like [`Pools::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its stream.
+    /// Like [`Pools::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its
+    /// stream.
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,
         client: Client,

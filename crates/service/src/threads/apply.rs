@@ -59,7 +59,8 @@ impl InlineApplier {
         }
     }
 
-    /// Runs a `step` of the replicator, and applies the entries that it commits if they are short and the applier is idle.
+    /// Runs a `step` of the replicator, and applies the entries that it commits if they are short and the applier is
+    /// idle.
     pub(crate) fn step_and_apply(&self, step: impl FnOnce()) {
         // While the database lags, the applier blocks on the commit thread, which must not happen on this one.
         let applier = if self.commits.must_commit_before_applying() {

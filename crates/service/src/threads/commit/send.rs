@@ -58,7 +58,8 @@ impl SnapshotSender {
         mut message: Message,
         outgoing: &Outgoing,
     ) -> Result<(Arc<DatabaseCopy>, peer::ImageWriter), String> {
-        // Raft drops a snapshot whose membership lacks the receiver. It was removed, or its addition is not applied here yet.
+        // Raft drops a snapshot whose membership lacks the receiver. It was removed, or its addition is not applied
+        // here yet.
         if !outgoing.is_for(MemberId(message.to())) {
             return Err("the receiver is not in the membership of the snapshot".to_owned());
         }
