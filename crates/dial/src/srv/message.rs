@@ -128,8 +128,10 @@ fn asks_for(question: &Question, name: &str) -> bool {
 /// Validates a host name. It ends up in URLs and lists, so it must not contain their delimiters.
 fn host(name: &Name) -> Result<String, Malformed> {
     let name = dotted(name);
-    let is_valid = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte));
-    String::from_utf8(name).ok().filter(|_| is_valid).ok_or(Malformed::Name)
+    if !name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte)) {
+        return Err(Malformed::Name);
+    }
+    Ok(name.into_iter().map(char::from).collect())
 }
 
 /// The labels as they are on the wire, with dots between them.

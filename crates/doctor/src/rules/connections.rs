@@ -96,8 +96,8 @@ static FAULTS: [Fault; 19] = [
         phrases: &["expired", "not yet valid"],
         summary: "TLS handshakes fail",
         reason: Some("a certificate has expired, or a wrong clock makes it invalid"),
-        advice: ["Check the clocks of both sides. If they are right, renew the certificate. With kubeadm, see `kubeadm certs check-expiration`.";
-            2],
+        advice: ["Check the clocks of both sides. If they are right, renew the certificate. With kubeadm, see \
+                  `kubeadm certs check-expiration`."; 2],
     },
     Fault {
         kind: FaultKind::Rejected,
@@ -107,8 +107,8 @@ static FAULTS: [Fault; 19] = [
             "a member connects from an address that its peer certificate does not name: it has another \
          host's certificate, or uses NAT or another interface",
         ),
-        advice: ["Compare the address and the certificate's names under \"rejected connection\" in the log, and correct one.";
-            2],
+        advice: ["Compare the address and the certificate's names under \"rejected connection\" in the log, and \
+                  correct one."; 2],
     },
     Fault {
         kind: FaultKind::Rejected,

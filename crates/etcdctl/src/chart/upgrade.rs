@@ -44,8 +44,8 @@ const NO_PASSWORD: &str = "root was created without a password, and cannot get o
 const EARLIER_ROOT: &str = "this change enables authentication, and root would keep an earlier password, which cannot be \
     checked while it is off. Run etcdctl user delete root in a member's pod, and try again: the chart then creates root \
     with the password";
-const OLD_CHART: &str = "the running release, or the chart of this job, is older than 0.4.0. Upgrade to the chart and the \
-    image of 0.4.0 first";
+const OLD_CHART: &str = "the running release, or the chart of this job, is older than 0.4.0. Upgrade to the chart and \
+    the image of 0.4.0 first";
 const RESTART_ADVICE: &str = "No pod was restarted. Repair the members that are down, and try again.";
 const PENDING_ROLLBACK: &str = ". Helm now refuses upgrades until a rollback succeeds, so if you give this one up, roll \
     back to the revision that was deployed";
@@ -90,9 +90,9 @@ impl Refusal {
                  \"Move from the Bitnami chart\" in the manual. If only this chart's ConfigMap is missing, {force} once"
             ),
             Refusal::LosesLogin => format!(
-                "authentication would stay on, and this change gives root neither a certificate nor a password. To turn \
-                 it off, run etcdctl auth disable in a member's pod, and try again. If it is off already, this job \
-                 cannot reach the members: {force}"
+                "authentication would stay on, and this change gives root neither a certificate nor a password. To \
+                 turn it off, run etcdctl auth disable in a member's pod, and try again. If it is off already, this \
+                 job cannot reach the members: {force}"
             ),
             Refusal::ChangesPeers => format!(
                 "the peers' certificate would come from another source, and restarted members could not reach the \

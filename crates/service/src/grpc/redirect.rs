@@ -70,7 +70,8 @@ pub(super) async fn ended_watch(node: &Node, caller: &Caller, can_resume: impl F
     tokio::select! {
         status = node.redirects.displaced_stream(call, is_movable) => status,
         () = node.leadership.wait_lost(), if caller.needs_leader() => {
-            let moved = if caller.reopens_streams() && can_resume() { node.redirects.redirect_leaderless(call) } else { None };
+            let can_move = caller.reopens_streams() && can_resume();
+            let moved = if can_move { node.redirects.redirect_leaderless(call) } else { None };
             moved.unwrap_or_else(|| Error::NoLeader.into())
         }
     }

@@ -174,10 +174,8 @@ async fn client_round_trips_every_endpoint() {
     assert_eq!(peers.downgrade_enabled(&url, TIMEOUT).await, Ok(true));
     assert_eq!(peers.renew(None, &url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
     assert_eq!(peers.renew(None, &url, LeaseId(6), TIMEOUT).await, Forwarded::NotFound);
-    assert!(
-        matches!(peers.renew(None, &url, LeaseId(-1), TIMEOUT).await, Forwarded::Failed(text) if text.contains("not a primary \
-                                                                                                        lessor"))
-    );
+    let renewed = peers.renew(None, &url, LeaseId(-1), TIMEOUT).await;
+    assert!(matches!(renewed, Forwarded::Failed(text) if text.contains("not a primary lessor")));
     match peers.time_to_live(&url, LeaseId(5), true, TIMEOUT).await {
         Forwarded::Done(response) => assert_eq!((response.ttl, response.granted_ttl, response.keys.len()), (59, 60, 1)),
         other => panic!("{other:?}"),
