@@ -101,7 +101,8 @@ mod tests {
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates");
         for message in messages {
             let mut grep = std::process::Command::new("grep");
-            grep.args(["-rqF", &format!("\"{message}"), "member/src", "service/src", "peer/src"]);
+            grep.args(["-rqF", &format!("\"{message}")]);
+            grep.args(["lifecycle/src", "member/src", "service/src", "peer/src"]);
             assert!(grep.current_dir(&crates).status().unwrap().success(), "nothing logs {message:?}");
         }
     }
