@@ -133,7 +133,7 @@ impl Audit {
             identity: &tracked.identity,
             op: tracked.op,
             subject: &Subject::of_call(method, message, None),
-            request_id: Some(id).filter(|_| outcome.is_unknown()),
+            request_id: outcome.is_unknown().then_some(id),
             outcome,
         };
         if record.outcome.is_unknown() {
@@ -190,7 +190,7 @@ impl Audit {
             op: tracked.op,
             subject,
             outcome,
-            request_id: Some(id).filter(|_| tracked.is_abandoned),
+            request_id: tracked.is_abandoned.then_some(id),
         };
         self.queue.push(&record.encode());
     }

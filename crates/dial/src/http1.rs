@@ -61,7 +61,9 @@ impl From<SendError> for io::Error {
 /// A copy of the first I/O error in the chain of causes, or else of the last cause. hyper's outer errors say only
 /// "client error" or the like.
 fn root_cause(mut cause: &(dyn Error + 'static)) -> io::Error {
-    while let Some(inner) = cause.source().filter(|_| !cause.is::<io::Error>()) {
+    while !cause.is::<io::Error>()
+        && let Some(inner) = cause.source()
+    {
         cause = inner;
     }
     match cause.downcast_ref::<io::Error>() {

@@ -166,7 +166,9 @@ impl PrefixQuotas {
         }
         let members = cluster.read(|state| state.members.len()).max(1) as u64;
         let verdict = decide(&self.table(), store, members, request, view, ticket.as_deref_mut())?;
-        if let Some(ticket) = ticket.filter(|_| !matches!(verdict, QuotaVerdict::Wait)) {
+        if let Some(ticket) = ticket
+            && !matches!(verdict, QuotaVerdict::Wait)
+        {
             ticket.leave();
         }
         Ok(verdict)

@@ -106,9 +106,12 @@ impl AuditedCall {
     /// The handler is about to propose an entry: a membership change if `body` is `None`. `user` is the one in the entry.
     pub(super) fn submit(&self, id: u64, body: Option<Body>, user: &str) {
         let (auditor, method) = (&self.auditor, self.entry.method);
-        let Some(audit) = auditor.audit.as_ref().filter(|_| is_own_entry(method, body)) else {
+        let Some(audit) = auditor.audit.as_ref() else {
             return;
         };
+        if !is_own_entry(method, body) {
+            return;
+        }
         let level = match self.stage.get() {
             Stage::Started => Level::of(method, &self.message),
             Stage::Selected(level) => Some(level),

@@ -277,7 +277,9 @@ impl Membership {
         if let Some(token) = caller.token() {
             return Some(token.to_vec());
         }
-        caller.common_name().filter(|_| self.local.auth.is_enabled())?;
+        if caller.common_name().is_none() || !self.local.auth.is_enabled() {
+            return None;
+        }
         let entry = InternalAuthenticateRequest {
             name: ROOT.to_owned(),
             password: String::new(),
