@@ -116,7 +116,7 @@ stage_tools() {
   mkdir -p "$tool"
   cargo build --locked --bin=etcd
   cp target/debug/etcd "$tool/etcd-development"
-  cargo build --locked --workspace --exclude=xtask --bins --features=etcd/gofail
+  cargo build --locked --workspace --exclude=xtask --bins --features=gofail
   cp target/debug/{sim,fuzz,faults,production,embedded,etcd-failpoints} "$tool/"
   cp target/debug/interop "$tool/rust-client"
 }
