@@ -123,12 +123,13 @@ impl ApplyStage<'_> {
             emit(ApplyEffect::MemberChanged(MemberId(change.node_id.unwrap_or(0))));
         }
         emit(ApplyEffect::Replicate(Input::Applied(outcome.applied, conf_changes)));
+        // Also before them: a defragmentation that the client requests next must find the compaction, and wait for it.
+        outcome.compactions.drain(..).for_each(|job| emit(ApplyEffect::Compact(job)));
         outcome.answers.drain(..).for_each(|result| emit(ApplyEffect::Answer(result)));
         emit(ApplyEffect::Notify);
         if !outcome.proposals.is_empty() {
             emit(ApplyEffect::Replicate(Input::Propose(std::mem::take(&mut outcome.proposals))));
         }
-        outcome.compactions.drain(..).for_each(|job| emit(ApplyEffect::Compact(job)));
         if let Some(snapshot) = outcome.snapshot.take() {
             emit(ApplyEffect::SaveSnapshot(snapshot));
         }

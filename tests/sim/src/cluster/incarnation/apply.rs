@@ -171,6 +171,9 @@ impl Incarnation {
                 if matches!(response.result, Ok(Response::Members(_))) && self.reported_applied < self.applied() {
                     out.violation = Some("replies to a membership change that Raft still holds as pending".to_owned());
                 }
+                if matches!(response.result, Ok(Response::Compaction(_))) && self.compact.is_idle() {
+                    out.violation = Some("replies to a compaction that a defragmentation would not find".to_owned());
+                }
                 self.finish(response.id, Reply::Applied(response.result), out);
             }
             ApplyEffect::Notify => self.report_changes(out)?,
