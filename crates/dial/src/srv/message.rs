@@ -86,6 +86,7 @@ pub fn parse_response(message: &[u8], id: u16, name: &str) -> Result<Response, M
     let first_unused = if truncated { ANSWER_COUNT } else { AUTHORITY_COUNT };
     let mut message = message.to_vec();
     message[first_unused..HEADER_BYTES].fill(0);
+    hide_other_answers(&mut message, record_type(name)).ok_or(Malformed::Message)?;
     let packet = Packet::parse(&message)?;
 
     if !packet.questions.iter().any(|question| asks_for(question, name)) {
@@ -117,6 +118,34 @@ pub fn parse_response(message: &[u8], id: u16, name: &str) -> Result<Response, M
     }
     let code = packet.rcode().into();
     Ok(Response { truncated, code, records })
+}
+
+/// The parser fails on any record whose data it cannot read, whereas Go skips those that it has not asked for. So they
+/// get a type without a format.
+fn hide_other_answers(message: &mut [u8], wanted: TYPE) -> Option<()> {
+    let number = |message: &[u8], at: usize| Some(u16::from_be_bytes(*message.get(at..)?.first_chunk()?));
+    // The question's name is followed by its type and class.
+    let mut at = end_of_name(message, HEADER_BYTES)? + 4;
+    for _ in 0..number(message, ANSWER_COUNT)? {
+        // A record's name is followed by its type, class, TTL, length and data.
+        at = end_of_name(message, at)?;
+        if number(message, at)? != u16::from(wanted) {
+            message[at..at + 2].copy_from_slice(&u16::from(TYPE::NULL).to_be_bytes());
+        }
+        at += 10 + usize::from(number(message, at + 8)?);
+    }
+    Some(())
+}
+
+/// A name ends with an empty label, or with a pointer to the rest.
+fn end_of_name(message: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        match *message.get(at)? {
+            0 => return Some(at + 1),
+            0xc0.. => return Some(at + 2),
+            length => at += 1 + usize::from(length),
+        }
+    }
 }
 
 fn asks_for(question: &Question, name: &str) -> bool {
@@ -178,6 +207,13 @@ mod tests {
             target: "m0.Example.com".to_owned(),
         };
         assert_eq!((response.code, response.truncated, response.records), (0, false, vec![record]));
+    }
+
+    #[test]
+    fn skips_a_malformed_record_of_another_type() {
+        let (short_address, target) = ((1, &b"\x7f\0"[..]), (SRV, &b"\0\0\0\0\0\x01\x01a\0"[..]));
+        let response = parse_response(&message(&[short_address, (5, b""), target]), 7, NAME).unwrap();
+        assert_eq!(response.records.iter().map(|record| &record.target).collect::<Vec<_>>(), ["a"]);
     }
 
     #[test]
