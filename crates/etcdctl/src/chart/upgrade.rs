@@ -448,6 +448,13 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_names_the_override_that_its_operation_accepts() {
+        let text = |change| Refusal::LosesData.into_exit(change).message;
+        assert!(text(Change::Upgrade).ends_with("To lose its data, set safety.force=true"));
+        assert!(text(Change::Rollback).ends_with("To lose its data, add --no-hooks"));
+    }
+
+    #[test]
     fn members_before_0_4_0_are_refused() {
         let check = |version: &str| {
             let series = format!("quorate_build_info{{commit=\"aa\",version=\"{version}\"}}");
