@@ -43,6 +43,25 @@ number! {
     ClusterId(u64)
 }
 
+number! {
+    /// Tells apart clusters that have the same IDs. A founding, a restore, a recovery and a force are births. etcd
+    /// has no such label, so a member may have none.
+    Birth(u64)
+}
+
+impl Birth {
+    /// Whether these labels prove two different births. A missing label proves nothing.
+    pub fn differ(one: Option<Birth>, other: Option<Birth>) -> bool {
+        one.zip(other).is_some_and(|(one, other)| one != other)
+    }
+}
+
+impl fmt::Display for Birth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.0)
+    }
+}
+
 impl fmt::Display for RaftIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

@@ -18,7 +18,7 @@ pub mod wire;
 pub use body::Body;
 pub use canonical::Layout;
 pub use error::{Code, Error, Status};
-pub use ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
+pub use ids::{Birth, ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
 pub use methods::{METHODS, Method, MethodEntry, Shape};
 pub use nested::{Nested, check_depth, with_enough_stack};
 

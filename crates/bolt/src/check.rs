@@ -3,7 +3,7 @@
 use crate::error::PageFault;
 use crate::fault::{Fault, PageCounts, Stack, page_fault};
 use crate::freelist::read_stored;
-use crate::meta::{META_BYTES, NO_FREELIST};
+use crate::meta::{NO_FREELIST, TAGGED_BYTES};
 use crate::page::{Header, META};
 use crate::version::{Root, Version};
 use crate::walk::{PageSet, Visit, Walk, WalkControl};
@@ -76,7 +76,7 @@ pub(crate) fn check<'v>(
 /// Reads the meta pages from the file, because reading the map would race with the writer's update of one.
 pub(crate) fn check_metas(version: &Version, faults: &mut Vec<Fault>) {
     for page in 0..2 {
-        let mut bytes = [0; META_BYTES];
+        let mut bytes = [0; TAGGED_BYTES];
         if let Err(error) = version
             .handle
             .file

@@ -165,6 +165,7 @@ impl WriteTx<'_> {
             mark: spill.mark,
             txid: base.meta.txid + 1,
             page_size: base.meta.page_size,
+            tag: writer.tag,
         };
         Ok(Some(Prepared {
             meta,

@@ -49,6 +49,7 @@ pub fn compact_into(
         ..Options::default()
     };
     let db = Db::open(disk, path, options)?;
+    db.set_tag(source.version.meta.tag);
     let mut copier = Copier {
         db: &db,
         tx: Some(db.begin_write()),

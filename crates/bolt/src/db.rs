@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::freelist::Freelist;
-use crate::label::Label;
+use crate::label::{Label, Tag};
 use crate::merge::MergeCursor;
 use crate::open::DeferredWalk;
 use crate::reclaim::Plan;
@@ -92,6 +92,7 @@ pub(crate) struct Writer {
     pub announce: Option<Box<dyn FnMut(Announcement) -> Label + Send>>,
     /// For the meta page of the commit in progress.
     pub label: Label,
+    pub tag: Tag,
 }
 
 impl Db {
@@ -103,6 +104,7 @@ impl Db {
         older_mark: u64,
     ) -> Db {
         freelist.release(version.meta.txid, Vec::new());
+        let tag = version.meta.tag;
         Db {
             handle: Arc::clone(&version.handle),
             free_pages: AtomicU64::new(freelist.free_pages() + freelist.meta_pinned_pages()),
@@ -122,6 +124,7 @@ impl Db {
                 deferred: None,
                 announce: None,
                 label: Label::default(),
+                tag,
             }),
             options,
         }

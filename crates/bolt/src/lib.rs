@@ -65,7 +65,7 @@ pub use compact::compact_into;
 pub use cursor::{Cursor, Element};
 pub use db::{Db, Options, Verify};
 pub use error::{CommitError, OpenError, PageError, TxError};
-pub use label::Label;
+pub use label::{Label, Tag};
 pub use layout::{Content, ImageSlice, Layout};
 pub use leaves::{Leaves, Place, leaf_bytes};
 pub use previous::previous_commit;

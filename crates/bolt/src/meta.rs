@@ -1,11 +1,13 @@
 //! The meta page: the root page, the freelist page, the high-water mark and the txid of a commit.
 
+use crate::label::{TAG_PLACE, Tag};
 use crate::page::{HEADER, Header, META, PageId, u32_at, u64_at};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 /// The used bytes of a meta page: page header, fields and checksum.
 pub(crate) const META_BYTES: usize = HEADER + 64;
+pub(crate) const TAGGED_BYTES: usize = TAG_PLACE.end;
 const CHECKSUM_AT: usize = 56;
 
 /// The freelist page ID of a commit that stores no freelist (bbolt's `PgidNoFreelist`).
@@ -21,6 +23,8 @@ pub(crate) struct Meta {
     /// The high-water mark (bbolt's `pgid`): all pages of this commit have lower IDs.
     pub mark: PageId,
     pub txid: u64,
+    /// It follows the fields, and the checksum does not cover it.
+    pub tag: Tag,
 }
 
 /// Why a meta page is invalid.
@@ -35,7 +39,7 @@ impl Meta {
     /// Decodes and validates a meta page. Like bbolt, it ignores the page header.
     ///
     /// # Panics
-    /// If `page` is shorter than [`META_BYTES`].
+    /// If `page` is shorter than [`TAGGED_BYTES`].
     pub(crate) fn decode(page: &[u8]) -> Result<Meta, MetaFault> {
         let body = &page[HEADER..META_BYTES];
         if u32_at(body, 0) != MAGIC {
@@ -54,6 +58,7 @@ impl Meta {
             freelist: u64_at(body, 32),
             mark: u64_at(body, 40),
             txid: u64_at(body, 48),
+            tag: page[TAG_PLACE].try_into().expect("the place has the size of a tag"),
         })
     }
 
@@ -64,7 +69,7 @@ impl Meta {
 
     /// The checksum that the meta page stores.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let mut page = [0; META_BYTES];
+        let mut page = [0; TAGGED_BYTES];
         self.encode(0, &mut page);
         u64_at(&page[HEADER..], CHECKSUM_AT)
     }
@@ -74,7 +79,7 @@ impl Meta {
         self.txid % 2
     }
 
-    /// Writes the header, the fields and the checksum to `out`. The remaining bytes are unchanged.
+    /// Writes the header, the fields, the checksum and the tag to `out`. The remaining bytes are unchanged.
     pub(crate) fn encode(&self, page: PageId, out: &mut [u8]) {
         let header = Header {
             id: page,
@@ -96,6 +101,7 @@ impl Meta {
         }
         let checksum = fnv1a(&body[..CHECKSUM_AT]);
         body[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
+        out[TAG_PLACE].copy_from_slice(&self.tag);
     }
 }
 
@@ -119,8 +125,9 @@ mod tests {
             freelist: NO_FREELIST,
             mark: 99,
             txid: 12,
+            tag: [5; _],
         };
-        let mut page = vec![0; META_BYTES];
+        let mut page = vec![0; TAGGED_BYTES];
         meta.encode(meta.page(), &mut page);
         assert_eq!(Meta::decode(&page), Ok(meta));
         for at in HEADER..META_BYTES {

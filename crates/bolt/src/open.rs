@@ -10,7 +10,7 @@ use crate::db::{Db, Options, Verify, Writer};
 use crate::error::PageFault;
 use crate::fault::Fault;
 use crate::freelist::{Freelist, Run, read_stored};
-use crate::meta::{META_BYTES, Meta, MetaFault, NO_FREELIST};
+use crate::meta::{Meta, MetaFault, NO_FREELIST, TAGGED_BYTES};
 use crate::page::{FREELIST, Header, LEAF, MAX_PAGE_SIZE, MIN_PAGE_SIZE};
 use crate::version::{FileHandle, Version};
 use crate::walk::{PageSet, Visit, Walk, WalkControl};
@@ -181,6 +181,7 @@ fn fresh_image(page_size: usize) -> Vec<u8> {
             freelist: 2,
             mark: FRESH_PAGES as u64,
             txid: id,
+            tag: crate::Tag::default(),
         };
         match page {
             0 | 1 => meta.encode(id, bytes),
@@ -288,7 +289,7 @@ fn find_page_size(path: &Path, file: &dyn DiskFile, len: u64, default_page_size:
 }
 
 fn read_meta(path: &Path, file: &dyn DiskFile, offset: u64) -> Result<Result<Meta, MetaFault>, OpenError> {
-    let mut bytes = [0; META_BYTES];
+    let mut bytes = [0; TAGGED_BYTES];
     file.read_exact_at(&mut bytes, offset).map_err(disk_error(path, "read"))?;
     Ok(Meta::decode(&bytes))
 }

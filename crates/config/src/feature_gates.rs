@@ -33,6 +33,7 @@ features!(
     FastFailover,
     FastLeaseKeepAlive,
     FastStartup,
+    ForceBumpsRevision,
     InitialCorruptCheck,
     LeaseCheckpoint,
     LeaseCheckpointPersist,
@@ -95,6 +96,8 @@ pub const GATES: &[Gate] = &[
     gate("FastLeaseKeepAlive", Stage::Beta),
     // Not in etcd.
     gate("FastStartup", Stage::Beta),
+    // Not in etcd.
+    gate("ForceBumpsRevision", Stage::Beta),
     gate("InitialCorruptCheck", Stage::Alpha),
     gate("LeaseCheckpoint", Stage::Alpha),
     gate("LeaseCheckpointPersist", Stage::Alpha),

@@ -70,6 +70,13 @@ fn is_stdout(path: &Path) -> bool {
     inode_of(path).is_some_and(|inode| inode_of(Path::new("/dev/stdout")) == Some(inode))
 }
 
+/// A member that has restarted without a quorum holds its connections, so the timeout alone explains nothing.
+fn never_responded() -> Exit {
+    let mut exit = timed_out();
+    exit.message += "\nThe member has not responded. It may be down, or have no quorum: etcdctl doctor shows which";
+    exit
+}
+
 async fn download(
     settings: Settings,
     file: PartFile,
@@ -84,7 +91,7 @@ async fn download(
     // The download may have no timeout, but an unreachable member must not block a backup job forever.
     tokio::time::timeout(connect_timeout, session.client.connect())
         .await
-        .map_err(|_| timed_out())??;
+        .map_err(|_| never_responded())??;
     info("fetching snapshot", &[field("endpoint", &endpoint)]);
     let (file, size, version) = fetch(&session.client, file, download_timeout).await?;
     file.finish()?;

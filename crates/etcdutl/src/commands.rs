@@ -66,14 +66,14 @@ pub const RESTORE_FLAGS: &[Flag] = &[
     Flag::new(
         "bump-revision",
         Kind::Uint64,
-        "0",
+        "1000000000",
         "Add this number to the latest revision, so that clients never see revisions decrease; 0 adds nothing",
     ),
     Flag::new(
         "mark-compacted",
         Kind::Bool,
         "false",
-        "Mark all earlier revisions as compacted, so that watchers resync (use with --bump-revision)",
+        "Mark all earlier revisions as compacted, so that watchers resync; implied unless --bump-revision is 0",
     ),
     TO_REVISION,
     TO_TIME,
@@ -327,6 +327,12 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     let [snapshot] = arguments else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
+    // Each of the two flags implies the other.
+    let (bump_revision, mark_compacted) = match (flags.uint("bump-revision"), flags.flag("mark-compacted")) {
+        (bump, _) if !flags.given("mark-compacted") => (bump, bump > 0),
+        (_, false) if !flags.given("bump-revision") => (0, false),
+        given => given,
+    };
     let request = Restore {
         snapshot: snapshot.into(),
         until: backups::until(flags)?,
@@ -337,8 +343,8 @@ pub fn run_restore(arguments: &[OsString], flags: &Values) -> Result<String, Fai
         initial_cluster_token: flags.text("initial-cluster-token").to_owned(),
         initial_advertise_peer_urls: flags.text("initial-advertise-peer-urls").to_owned(),
         skip_hash_check: flags.flag("skip-hash-check"),
-        bump_revision: flags.uint("bump-revision"),
-        mark_compacted: flags.flag("mark-compacted"),
+        bump_revision,
+        mark_compacted,
     };
     match snapshot.to_str().is_some_and(Target::is_url) {
         true => backups::run_restore(request, flags),

@@ -60,7 +60,7 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     if clusters
         .clone()
         .zip(clusters.clone().skip(1))
-        .any(|(a, b)| a.cluster_id != b.cluster_id)
+        .any(|(a, b)| a.cluster_id != b.cluster_id || api::Birth::differ(a.birth, b.birth))
     {
         return Step::Wait("the members of --initial-cluster belong to different clusters".to_owned());
     }
@@ -241,6 +241,7 @@ mod tests {
         let (own, cluster_id) = derive_ids(&config()).unwrap();
         let cluster = |members| {
             Answer::Member(ExistingCluster {
+                birth: None,
                 cluster_id,
                 members,
                 is_restored: false,
@@ -258,6 +259,7 @@ mod tests {
         let stale = cluster(vec![unnamed.clone(), member(2, "b", true), member(3, "c", false)]);
         let grown = cluster(vec![unnamed, member(2, "b", true), member(3, "c", true), member(4, "d", true)]);
         let foreign = Answer::Member(ExistingCluster {
+            birth: None,
             cluster_id: ClusterId(1),
             members: vec![member(3, "c", false)],
             is_restored: false,

@@ -5,6 +5,8 @@
 //! the state machines of `member` from a data directory, and [`machine::Lifecycle`] decides when they run.
 
 mod bootstrap;
+mod decide;
+mod files;
 mod join;
 mod machine;
 mod recheck;
@@ -22,9 +24,10 @@ pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
 pub use bootstrap::restore::{RestoredCluster, unfinished_log};
 pub use bootstrap::unsynced::open_keeping_cache;
 pub use bootstrap::{
-    CleanStop, Config, ContactRound, ExistingCluster, FirstContact, Note, OpenError, Opened, RaftLog, Unconfirmed,
-    derive_ids, has_log, is_empty, open,
+    CleanStop, Config, ContactRound, ExistingCluster, FirstContact, Force, Note, OpenError, Opened, Owner,
+    REVISION_BUMP, RaftLog, Unconfirmed, derive_ids, has_log, is_empty, open,
 };
+pub use decide::{Claim, Decision, Inquiry};
 pub use join::{Admissions, Admit};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};
 pub use machine::{
@@ -36,4 +39,4 @@ pub use recheck::{Recheck, RecheckStep};
 pub use removal::{Address, PROBE_INTERVAL, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, RemovalStep};
 pub use repair::{Evidence, Quarantine, REPEAT_WINDOW, RepairFiles};
 pub use scrub::{Scrub, ScrubProgress};
-pub use succession::{Lineage, LineageFiles, Observer, Predecessor, Rivals, Suspect};
+pub use succession::{Lineage, LineageFiles, Observer, Predecessor, Suspect, Verdict};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 
 use crate::alarms::Alarms;
 use crate::auth::Auth;
@@ -20,6 +20,7 @@ pub(crate) use crate::replication::Uptime;
 pub struct Handles {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
+    pub birth: Option<Birth>,
     pub store: mvcc::Store,
     pub backend: backend::Backend,
     pub lessor: Lessor,

@@ -280,6 +280,14 @@ impl Transport {
             shared.warn_rate_limited("request cluster ID mismatch", &fields);
             return Err("cluster ID mismatch");
         }
+        let births = headers.get(crate::BIRTH_HEADER).zip(shared.headers.get(crate::BIRTH_HEADER));
+        // A member that a force has left out must learn that it was removed.
+        let is_removed = || parse_id(name).is_some_and(|from| shared.host.is_removed(from));
+        if births.is_some_and(|(theirs, own)| theirs != own) && !is_removed() {
+            let fields = [("remote-peer-server-name", Value::from(name))];
+            shared.warn_rate_limited("rejected a member of another cluster that has the same ID", &fields);
+            return Err("cluster ID mismatch");
+        }
         Ok(())
     }
 

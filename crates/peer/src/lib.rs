@@ -40,7 +40,7 @@ pub use hooks::{
     StreamVerdict, Value,
 };
 pub use serve::serve_one_request;
-pub use shared::{Config, INCARNATION_HEADER, Timing};
+pub use shared::{BIRTH_HEADER, Config, INCARNATION_HEADER, Timing};
 pub use snapshot::{ImageReader, ImageWriter, image};
 pub use transport::Transport;
 pub use url::PeerUrl;

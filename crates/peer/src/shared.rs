@@ -20,6 +20,9 @@ use crate::version::{self, MajorMinor};
 /// same member ID, and an address may lead back to the sender. etcd does not send it.
 pub const INCARNATION_HEADER: HeaderName = HeaderName::from_static("x-etcd-life");
 
+/// The header with the sender's birth, if it has one.
+pub const BIRTH_HEADER: HeaderName = HeaderName::from_static("quorate-birth");
+
 /// Minimum interval between repeats of a warning that every heartbeat or dial would trigger.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -28,6 +31,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Config {
     pub id: MemberId,
     pub cluster: ClusterId,
+    pub birth: Option<api::Birth>,
     /// The incarnation: a number that differs for each start of the member.
     pub life: u64,
     /// The advertised peer URLs.
@@ -123,6 +127,9 @@ impl Shared {
         headers.insert("x-server-version", HeaderValue::from_str(&config.version)?);
         headers.insert("x-min-cluster-version", HeaderValue::from_str(&config.min_cluster_version)?);
         headers.insert("x-etcd-cluster-id", HeaderValue::from_str(&config.cluster.to_string())?);
+        if let Some(birth) = config.birth {
+            headers.insert(BIRTH_HEADER, HeaderValue::from_str(&birth.to_string())?);
+        }
         headers.insert("x-peerurls", HeaderValue::from_str(&config.urls.join(","))?);
         Ok(Shared {
             version: parse(&config.version)?,

@@ -149,7 +149,7 @@ impl Wal {
         }
         self.write_encoded()?;
         if self.written_to >= self.options.segment_bytes {
-            self.poison_on_error(|wal| wal.cut(wal.last_index + 1, None))?;
+            self.poison_on_error(|wal| wal.cut(wal.last_index + 1, |_| {}))?;
         }
         Ok(())
     }
@@ -209,9 +209,27 @@ impl Wal {
     /// earlier segment is needed for the entry at that index, so a valid one is `repeated` there.
     fn hide_overwritten(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
         mark(RecoveryPath::OverwrittenHidden);
-        self.poison_on_error(|wal| wal.cut(index, repeated))?;
+        self.poison_on_error(|wal| {
+            wal.cut(index, |encoder| repeated.into_iter().for_each(|entry| encoder.entry(entry)))
+        })?;
         self.overwritten = Overwritten::default();
         Ok(())
+    }
+
+    /// Continues after `snapshot`, in a segment with other metadata. One rename makes both durable, with the hard state
+    /// that commits the snapshot. The `.snap` file and the database must already be durable.
+    ///
+    /// No reader accepts two kinds of metadata, so none can replay the earlier entries into the later ones.
+    ///
+    /// # Errors
+    /// As [`Wal::append`].
+    pub fn begin_anew(&mut self, metadata: &[u8], snapshot: &walpb::Snapshot) -> Result<(), WalError> {
+        self.check_not_poisoned()?;
+        self.metadata = Bytes::copy_from_slice(metadata);
+        self.hard_state.commit = snapshot.index;
+        self.last_index = snapshot.index();
+        self.overwritten = Overwritten::default();
+        self.poison_on_error(|wal| wal.cut(snapshot.index(), |encoder| encoder.snapshot(snapshot)))
     }
 
     /// Starts a new segment before the current one is full, and returns the first index that it is named for.
@@ -221,7 +239,7 @@ impl Wal {
     pub fn start_segment(&mut self) -> Result<u64, WalError> {
         self.check_not_poisoned()?;
         let index = self.last_index + 1;
-        self.poison_on_error(|wal| wal.cut(index, None))?;
+        self.poison_on_error(|wal| wal.cut(index, |_| {}))?;
         Ok(index)
     }
 
@@ -376,8 +394,8 @@ impl Wal {
 
     /// Starts a new segment. The old one is truncated to its records and synced first. The new one is synced before its
     /// rename, and the rename is durable before any further write. Only the last segment can therefore end in a torn
-    /// write.
-    fn cut(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
+    /// write. `extend_head` adds the records that the new segment must have from the beginning.
+    fn cut(&mut self, index: u64, extend_head: impl FnOnce(&mut Encoder)) -> Result<(), WalError> {
         let tail = self.tail();
         tail.file.set_len(self.written_to).at("cut", &self.path_of(tail))?;
         self.synced_to = 0; // Forces a sync of the new length, even without new records.
@@ -396,9 +414,7 @@ impl Wal {
             let state = self.hard_state;
             self.encoder.hard_state(&state);
         }
-        if let Some(entry) = repeated {
-            self.encoder.entry(entry);
-        }
+        extend_head(&mut self.encoder);
         let head = self.encoder.bytes();
         let path = self.dir.join(name.to_string());
         prepared.file.write_at(head, 0).at("write to", &prepared.path)?;

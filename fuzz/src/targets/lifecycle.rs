@@ -48,6 +48,7 @@ const LOCAL: Local = Local {
     is_disproved: false,
     since_last_repair: None,
     is_replacing: false,
+    has_verdict: false,
 };
 
 fn config(name: &str) -> Config {
@@ -74,6 +75,7 @@ fn formed() -> ExistingCluster {
         is_learner: false,
     };
     ExistingCluster {
+        birth: None,
         cluster_id: ids("a").1,
         members: LISTED.map(member).into(),
         is_restored: false,
@@ -404,6 +406,7 @@ impl Driver {
             Task::InstallCopy { .. } => assert!(self.is_copy_verified, "an incomplete or unverified copy is installed"),
             Task::Salvage => return Event::Salvaged(Err("no commit is intact".to_owned())),
             Task::Record(_) | Task::Release | Task::MarkReplacing | Task::SetAside(_) | Task::DiscardUnconfirmed => {}
+            Task::Spend(_) | Task::EndVerdict => {}
         }
         Event::Done(Ok(()))
     }

@@ -172,6 +172,7 @@ async fn send(receiver: Arc<Receiver>, transfer: &Transfer) -> bool {
     let config = peer::Config {
         id: RECEIVER,
         cluster: CLUSTER,
+        birth: None,
         life: u64::MAX - 1,
         urls: vec![sample::url("b")],
         version: api::SERVER_VERSION.to_owned(),

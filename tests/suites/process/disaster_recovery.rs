@@ -95,12 +95,12 @@ async fn force_new_cluster_recovers_from_a_lost_majority() {
     cluster.wait_for_convergence().await;
     assert_eq!(member_names(&cluster, 2).await, ["m0", "m1", "m2"]);
 
-    // An old member that returns learns of its removal, and exits.
+    // An old member that returns learns of its removal, and stops serving.
     cluster.kill(1);
     fs::rename(&cluster.specs[1].data, dir.path().join("new.1")).unwrap();
     fs::rename(old.with_extension("1"), &cluster.specs[1].data).unwrap();
-    let mut returned = cluster.specs[1].spawn();
-    returned.wait_for_exit(WAIT_TIMEOUT);
+    cluster.restart(1);
+    crate::succession::await_superseded(&cluster.specs[1]).await;
     assert!(cluster.log(1).contains("removed"), "{}", cluster.log(1));
     cluster.put(2, "without it", "3").await;
 }

@@ -179,7 +179,7 @@ async fn member_add_rejects_an_address_in_use() {
 }
 
 /// Two members stop, and the first restarts with `--force-new-cluster`. The second returns with its old data, which is
-/// newer than the first's. It must exit rather than form a second cluster with the third.
+/// newer than the first's. It must stop serving rather than form a second cluster with the third.
 #[tokio::test]
 #[ignore = "long"]
 async fn force_new_cluster_causes_no_split_brain() {
@@ -198,8 +198,7 @@ async fn force_new_cluster_causes_no_split_brain() {
     cluster.restart(0);
     wait_until_healthy(&cluster, 0);
     cluster.restart(1);
-    let mut returned = cluster.members[1].take().expect("the member was started");
-    assert!(returned.wait_for_exit(WAIT_TIMEOUT).success());
+    crate::succession::await_superseded(&cluster.specs[1]).await;
     assert!(cluster.log(1).contains("permanently removed"), "{}", cluster.log(1));
     cluster.put(0, "after", "2").await;
     let put = pb::PutRequest {

@@ -11,7 +11,9 @@ use serde_json::Value;
 use world::{DynDisk, OsDisk};
 
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags};
-use testkit::wait::WAIT_TIMEOUT;
+use testkit::member::MemberSpec;
+use testkit::requests::http;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 const FORCE: &str = "--force-new-cluster";
 
@@ -78,24 +80,44 @@ fn logged(log: &str, field: &str) -> Value {
     log.lines().rev().find_map(value).unwrap_or_else(|| panic!("no {field}: {log}"))
 }
 
+/// Waits until a running member reports that it is superseded. Returns the log, and empties it.
+async fn await_verdict(cluster: &mut Cluster, index: usize) -> String {
+    await_superseded(&cluster.specs[index]).await;
+    assert!(cluster.members[index].as_mut().unwrap().is_running());
+    let log = cluster.log(index);
+    fs::write(&cluster.specs[index].log, "").unwrap();
+    log
+}
+
+pub(crate) async fn await_superseded(spec: &MemberSpec) {
+    let log = || fs::read_to_string(&spec.log).unwrap_or_default();
+    let reports = async || {
+        ensure(log().contains("this member is superseded"), "no verdict is logged")?;
+        let response = http(&format!("127.0.0.1:{}", spec.peer_port), "GET /members HTTP/1.1").unwrap_or_default();
+        // With TLS, there is no response.
+        ensure(!response.contains(" 200 "), "it still responds as a member")
+    };
+    until(reports, log).await;
+}
+
 /// The command in the error with which a member has exited.
 fn advised_command(log: &str) -> String {
     logged(log, "error").as_str().unwrap().split('`').nth(1).expect(log).to_owned()
 }
 
-/// Stops the recovered m0, and brings the other two back.
+/// Stops the recovered m0, and moves its data aside.
 fn undo(cluster: &mut Cluster) {
     cluster.kill(0);
     fs::rename(&cluster.specs[0].data, cluster.specs[0].data.with_extension("mistake")).unwrap();
-    resume_old_members(cluster);
 }
 
 /// Follows the advice of m1 and m2, which a restart alone does not bring back.
-fn resume_old_members(cluster: &mut Cluster) {
+async fn resume_old_members(cluster: &mut Cluster) {
     for index in [1, 2] {
+        cluster.kill(index);
         cluster.restart(index);
-        shell(&advised_command(&await_exit(cluster, index, 0)));
-        cluster.restart(index);
+        let advice = logged(&await_verdict(cluster, index).await, "advice");
+        shell(advice.as_str().unwrap().split('`').nth(1).unwrap());
     }
 }
 
@@ -115,9 +137,10 @@ async fn a_mistaken_recovery_is_refused_overridden_and_undone() {
     restart_with(&mut cluster, 0, &[FORCE, FORCE]);
     cluster.put(0, "owner", "new").await;
     for index in [1, 2] {
-        assert_eq!(logged(&await_exit(&mut cluster, index, 0), "last-revision"), revision);
+        assert_eq!(logged(&await_verdict(&mut cluster, index).await, "last-revision"), revision);
     }
 
+    // The other two return without a command.
     undo(&mut cluster);
     let data = &cluster.specs[0].data;
     fs::rename(format!("{}.lost", data.display()), data).unwrap();
@@ -146,13 +169,12 @@ async fn a_mistaken_recovery_with_a_separate_wal_is_undone() {
         cluster.put(0, "owner", "new").await;
     }
     for index in [1, 2] {
-        await_exit(&mut cluster, index, 0);
+        await_verdict(&mut cluster, index).await;
     }
     cluster.kill(0);
 
     // The operator forgets the WAL at first.
     in_dir("mv m0/member mistake && mv m0/member.lost m0/member");
-    resume_old_members(&mut cluster);
     cluster.restart(0);
     let log = await_exit(&mut cluster, 0, 1);
     assert!(log.contains("belong to different clusters"), "{log}");
@@ -199,10 +221,11 @@ async fn a_mistaken_force_stops_a_working_majority_and_is_undone() {
     cluster.put(1, "missed", "kept").await;
     restart_with(&mut cluster, 0, &[FORCE, FORCE]);
     for index in [1, 2] {
-        assert!(await_exit(&mut cluster, index, 0).contains("permanently removed"));
+        assert!(await_verdict(&mut cluster, index).await.contains("permanently removed"));
     }
 
     undo(&mut cluster);
+    resume_old_members(&mut cluster).await;
     let url = |index: usize| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port);
     let _: pb::MemberRemoveResponse = cluster.call(1, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
     let add = pb::MemberAddRequest {
@@ -232,11 +255,11 @@ async fn a_recovered_member_restarts_beside_an_old_leader_and_stops_it() {
     cluster.put(1, "owner", "stale").await;
     cluster.restart(0);
     for index in [1, 2] {
-        await_exit(&mut cluster, index, 0);
+        await_verdict(&mut cluster, index).await;
     }
     assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("new"));
 
-    cluster.kill(0);
+    (0..3).for_each(|index| cluster.kill(index));
     let refusal = run_recover(&cluster, 1, &[0, 2]).unwrap_err();
     assert!(refusal.text.contains("was already recovered"), "{refusal}");
     assert!(

@@ -49,10 +49,11 @@ pub(super) const MEMBER: &[Flag] = &[
         "Feature gates, as NAME=true or NAME=false, comma-separated. FastLeaseKeepAlive, StopGRPCServiceOnDefrag and \
          TxnModeWriteWithSharedBuffer have no effect. Unless set to false, CompactHashCheck runs once every member is \
          3.6 or newer; it raises the CORRUPT alarm only if set to true. \
-         Five gates are not in etcd: EarlyCommit lets a follower of three commit a write a round trip sooner (but a \
+         Six gates are not in etcd: EarlyCommit lets a follower of three commit a write a round trip sooner (but a \
          surviving leader's snapshot can lack acknowledged writes, and a stuck write blocks linearizable reads), \
          FastFailover elects a new leader sooner and retries lost writes, FastStartup verifies a large database after \
-         startup instead of before, SelfRepair replaces a damaged database with another member's, and \
+         startup instead of before, ForceBumpsRevision raises the revision in a force that may have lost writes, \
+         SelfRepair replaces a damaged database with another member's, and \
          StepAside moves leadership away from an unfit member, and clients from a stalled one.",
     ),
     flag(

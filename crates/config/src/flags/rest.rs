@@ -79,7 +79,7 @@ pub(super) const UNSAFE: &[Flag] = &[
         Bool(|c| &mut c.force_new_cluster),
         "false",
         "Force a one-member cluster from this data directory, removing all other members. Refused while the other \
-         members have a leader, unless given twice.",
+         members have a leader, unless given twice. Its first use spends it, until a start without it.",
     ),
     flag(
         "unsafe-no-fsync",

@@ -127,7 +127,17 @@ fn feature_gates_match_the_contract() {
     let rows = table("feature-gates.tsv");
     let gates: Vec<_> = GATES
         .iter()
-        .filter(|gate| !["EarlyCommit", "FastFailover", "FastStartup", "SelfRepair", "StepAside"].contains(&gate.name))
+        .filter(|gate| {
+            ![
+                "EarlyCommit",
+                "FastFailover",
+                "FastStartup",
+                "ForceBumpsRevision",
+                "SelfRepair",
+                "StepAside",
+            ]
+            .contains(&gate.name)
+        })
         .collect();
     assert_eq!(rows.len(), gates.len());
     for (row, gate) in rows.iter().zip(gates) {

@@ -16,8 +16,6 @@ use crate::print::Format;
 use crate::restore::{Restore, restore_backup};
 use crate::{Failure, log};
 
-/// The default of `--bump-revision` for a backup.
-const DEFAULT_REVISION_BUMP: u64 = 1_000_000_000;
 /// A history with a write this recent may belong to a running cluster.
 const RECENT: Duration = Duration::from_secs(60);
 
@@ -127,13 +125,10 @@ pub(super) fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
         .fold(argument.to_string_lossy().into_owned(), |url, file| with_identity(&url, file))
 }
 
-pub(crate) fn run_restore(mut request: Restore, flags: &Values) -> Result<(), Failure> {
+pub(crate) fn run_restore(request: Restore, flags: &Values) -> Result<(), Failure> {
     let start_revision = Some(flags.int("start-revision")).filter(|revision| *revision != 0);
     if start_revision.is_some() && flags.given("bump-revision") {
         return Err(Failure::arguments("--start-revision and --bump-revision: give one of them"));
-    }
-    if !flags.given("bump-revision") && (start_revision.is_some() || !flags.given("mark-compacted")) {
-        (request.bump_revision, request.mark_compacted) = (DEFAULT_REVISION_BUMP, true);
     }
     let target = backup::open(&url(request.snapshot.as_os_str(), flags), log::log_line)?;
     let (ready, reached) = restore_backup(&disk(), &request, &target, start_revision, log::log_line)?;

@@ -180,7 +180,7 @@ fn ancestry(
     members: &mut member::State,
 ) -> Ancestry {
     let (ours, cluster) = (same_cluster(disk, survivors), history.cluster().map(ClusterId));
-    let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, own.id(), members));
+    let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, None, own.id(), members));
     let dirs = survivors.iter().map(|found| found.overview.config.data_dir.as_path());
     let knows_all = earlier
         .members
@@ -192,7 +192,7 @@ fn ancestry(
         return Ancestry::read(disk, of_backup, dirs);
     };
     // The first start looks for a leader only among the members of the first predecessor.
-    let mut of_both = Predecessor::new(None, former.id(), &earlier);
+    let mut of_both = Predecessor::new(None, None, former.id(), &earlier);
     of_both.abandoned.extend(of_backup.abandoned.clone());
     for (id, member) in &earlier.members {
         if members.members.values().all(|listed| listed.peer_urls != member.peer_urls) {

@@ -32,9 +32,6 @@ use crate::log::Logger;
 use crate::progress::Progress;
 use crate::restore::{Ancestry, Restore, Until, restore_from};
 
-/// The default of `--bump-revision`.
-const DEFAULT_BUMP: u64 = 1_000_000_000;
-
 const IGNORED: &str = "Warning: another cluster's directory is ignored. If that cluster has replaced this one, as after a \
     restore, it has the latest writes: name only its directories instead.\n";
 
@@ -164,10 +161,15 @@ pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logg
         )
     } else {
         let dirs = ours.iter().map(|found| found.overview.config.data_dir.as_path());
+        // The WALs may be of a later birth than the database, so its label counts only without them.
+        let (cluster, birth) = match (choice::cluster_id(ours), choice.plan.base.origin) {
+            (None, Some(origin)) => (Some(origin.cluster), Some(origin.birth)),
+            (cluster, _) => (cluster, None),
+        };
         let surviving_data = SurvivingData {
             plan: choice.plan.clone(),
             origin: backup.origin,
-            ancestry: Ancestry::read(disk, Predecessor::new(choice::cluster_id(ours), own.id(), state), dirs),
+            ancestry: Ancestry::read(disk, Predecessor::new(cluster, birth, own.id(), state), dirs),
         };
         build(disk, surviving_data, own, &output, request.bump_revision, logger)?
     };

@@ -8,7 +8,7 @@ use world::DynDisk;
 
 use super::choice::Choice;
 use super::survivor::was_forced;
-use super::{DEFAULT_BUMP, Recover, RecoverOptions, display_name, divergence};
+use super::{Recover, RecoverOptions, display_name, divergence};
 use crate::Failure;
 use crate::print::shell_word;
 
@@ -33,7 +33,7 @@ pub(crate) fn command(request: &Recover, options: &RecoverOptions) -> String {
         ("backup", options.backup.as_deref().and_then(super::backup_check::printable)),
         (
             "bump-revision",
-            (request.bump_revision != DEFAULT_BUMP).then(|| request.bump_revision.to_string()),
+            (request.bump_revision != lifecycle::REVISION_BUMP).then(|| request.bump_revision.to_string()),
         ),
     ];
     text.extend(

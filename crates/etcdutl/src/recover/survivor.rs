@@ -2,10 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
-use lifecycle::{Assessment, Config, Lineage, LineageFiles, OpenError, unused_path};
-use prost::Message;
+use lifecycle::{Assessment, Config, Lineage, LineageFiles, OpenError, Owner, unused_path};
 use world::DynDisk;
 
 use super::{Recover, RecoverOptions, refusals, steps};
@@ -104,14 +102,5 @@ pub(crate) fn separate_wal(config: &Config) -> Option<PathBuf> {
 }
 
 pub(crate) fn identity(disk: &DynDisk, wal_dir: &Path) -> Option<(ClusterId, MemberId)> {
-    let names = wal::segments(disk, wal_dir).ok().filter(|names| !names.is_empty())?;
-    // The metadata record follows the CRC record with which each segment begins.
-    let mut records = wal::Records::open(disk, wal_dir, &names).ok()?;
-    loop {
-        let record = records.next().ok()??;
-        if record.kind == wal::kind::METADATA {
-            let metadata = Metadata::decode(record.data).ok()?;
-            return Some((ClusterId(metadata.cluster_id.unwrap_or(0)), MemberId(metadata.node_id.unwrap_or(0))));
-        }
-    }
+    Owner::of_wal(disk, wal_dir).map(|owner| (owner.cluster, owner.member))
 }

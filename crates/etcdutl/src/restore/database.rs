@@ -3,10 +3,11 @@
 
 use std::path::Path;
 
-use api::{MemberId, Revision};
+use api::{ClusterId, Revision};
 use backend::{Bucket, RevisionKey, schema};
 use bolt::{Db, Options, PageError, ReadTx, TxError, Verify, WriteTx};
 use lifecycle::RestoredCluster;
+use sha2::{Digest, Sha256};
 use world::DynDisk;
 
 use super::Restore;
@@ -17,20 +18,19 @@ use crate::{Failure, files};
 pub struct Ready {
     /// The latest revision, including any bump.
     pub revision: i64,
-    /// The members in the snapshot.
-    pub old_members: Vec<MemberId>,
 }
 
-/// Changes a database that this process has written and synced, in place and durably.
+/// A copied database that has passed its checks, and is not changed yet.
+pub(super) struct Checked {
+    db: Db,
+    revision: i64,
+}
+
+/// Opens a database that this process has written and synced.
 ///
 /// All pages are checked first: a snapshot's checksum proves only that these are
 /// the bytes that a member sent, and its disk may have corrupted them before.
-pub(crate) fn prepare(
-    disk: &DynDisk,
-    path: &Path,
-    cluster: &RestoredCluster,
-    restore: &Restore,
-) -> Result<Ready, Failure> {
+pub(super) fn check(disk: &DynDisk, path: &Path, restore: &Restore) -> Result<Checked, Failure> {
     let options = Options {
         verify: Verify::Always,
         settled: true,
@@ -43,64 +43,71 @@ pub(crate) fn prepare(
             backup::redact(&restore.snapshot.to_string_lossy())
         ))
     })?;
-    let corrupt = |error: PageError| Failure::new(error.to_string());
     // A store without keys is at revision 1. etcd's tool counts a snapshot file of one as revision 0.
     let base = i64::from(restore.snapshot.to_str().is_some_and(backup::Target::is_url));
-    let old = OldCluster::read(&db.begin_read(), base).map_err(corrupt)?;
-    let Some(old) = old else {
+    let Some(revision) = latest_revision(&db.begin_read(), base).map_err(corrupt)? else {
         let text = format!("{} is a bbolt database, but not an etcd database", restore.snapshot.display());
         return Err(Failure::new(text));
     };
-    let revision = match i64::try_from(restore.bump_revision)
-        .ok()
-        .and_then(|bump| old.revision.checked_add(bump))
-    {
-        // The limit leaves room for future revisions.
-        Some(revision) if revision < i64::MAX / 2 => revision,
-        _ => {
-            return Err(Failure::arguments(format!(
-                "--bump-revision={} is too large",
-                restore.bump_revision
-            )));
+    Ok(Checked { db, revision })
+}
+
+fn corrupt(error: PageError) -> Failure {
+    Failure::new(error.to_string())
+}
+
+impl Checked {
+    fn start_revision(&self, bump: u64) -> Result<i64, Failure> {
+        match self.revision.checked_add_unsigned(bump) {
+            // The limit leaves room for future revisions.
+            Some(revision) if revision < i64::MAX / 2 => Ok(revision),
+            _ => Err(Failure::arguments(format!("--bump-revision={bump} is too large"))),
         }
-    };
-    let mut tx = db.begin_write();
-    let bumped = restore.mark_compacted.then(|| Revision::new(revision, 0));
-    write_new_cluster(&mut tx, cluster, bumped).map_err(|error| Failure::new(error.to_string()))?;
-    tx.commit()
-        .and_then(|_| db.confirm())
-        .map_err(|error| Failure::new(error.to_string()))?;
-    Ok(Ready {
-        revision,
-        old_members: old.members,
-    })
-}
+    }
 
-/// The latest revision and the members in the snapshot.
-struct OldCluster {
-    revision: i64,
-    members: Vec<MemberId>,
-}
-
-impl OldCluster {
-    /// `None` if it is not an etcd database. `base` is the revision of an empty store.
-    fn read(tx: &ReadTx, base: i64) -> Result<Option<OldCluster>, PageError> {
-        let (Some(keys), Some(meta)) = (tx.bucket(Bucket::Key.name())?, tx.bucket(Bucket::Meta.name())?) else {
-            return Ok(None);
-        };
-        let newest = keys.cursor().last()?.and_then(|(key, _)| RevisionKey::parse(key));
-        // If the latest revision was a deletion that has been compacted, only the compaction record still has it.
-        let compacted = meta.get(schema::SCHEDULED_COMPACT)?.and_then(RevisionKey::parse);
-        let revision = newest.max(compacted).map_or(base, |at| at.revision.main);
-        let mut members = Vec::new();
-        if let Some(bucket) = tx.bucket(Bucket::Members.name())? {
+    /// The ID of the cluster that is restored from a file. `derived` is the one that etcd gives its members and token.
+    ///
+    /// Hosts that restore different data thus reject each other, and so does a host that has missed the restore. The
+    /// bytes of the file do not count, because two members store the same data in different pages.
+    pub(super) fn cluster_id(&self, derived: ClusterId, bump: u64) -> Result<ClusterId, Failure> {
+        let mut hash = Sha256::new().chain_update(format!("{derived} {}", self.start_revision(bump)?));
+        let tx = self.db.begin_read();
+        for name in [Bucket::Key, Bucket::Lease, Bucket::Auth, Bucket::AuthUsers, Bucket::AuthRoles] {
+            let Some(bucket) = tx.bucket(name.name()).map_err(corrupt)? else {
+                continue;
+            };
             let mut cursor = bucket.cursor();
-            while let Some((key, _)) = cursor.next()? {
-                members.extend(schema::decode_member_id(Bucket::Members, key).ok());
+            while let Some((key, value)) = cursor.next().map_err(corrupt)? {
+                // SHA-256 of the values themselves would double the time of a restore.
+                hash.update(crc32c::crc32c_append(crc32c::crc32c(key), value).to_le_bytes());
             }
         }
-        Ok(Some(OldCluster { revision, members }))
+        Ok(ClusterId(backup::short_hash(hash)))
     }
+
+    /// Changes the database in place, and durably.
+    pub(super) fn convert(self, cluster: &RestoredCluster, bump: u64) -> Result<Ready, Failure> {
+        let revision = self.start_revision(bump)?;
+        self.db.set_tag(cluster.origin().tag());
+        let mut tx = self.db.begin_write();
+        let bumped = (bump > 0).then(|| Revision::new(revision, 0));
+        write_new_cluster(&mut tx, cluster, bumped).map_err(|error| Failure::new(error.to_string()))?;
+        tx.commit()
+            .and_then(|_| self.db.confirm())
+            .map_err(|error| Failure::new(error.to_string()))?;
+        Ok(Ready { revision })
+    }
+}
+
+/// `None` if it is not an etcd database. `base` is the revision of an empty store.
+fn latest_revision(tx: &ReadTx, base: i64) -> Result<Option<i64>, PageError> {
+    let (Some(keys), Some(meta)) = (tx.bucket(Bucket::Key.name())?, tx.bucket(Bucket::Meta.name())?) else {
+        return Ok(None);
+    };
+    let newest = keys.cursor().last()?.and_then(|(key, _)| RevisionKey::parse(key));
+    // If the latest revision was a deletion that has been compacted, only the compaction record still has it.
+    let compacted = meta.get(schema::SCHEDULED_COMPACT)?.and_then(RevisionKey::parse);
+    Ok(Some(newest.max(compacted).map_or(base, |at| at.revision.main)))
 }
 
 fn write_new_cluster(tx: &mut WriteTx<'_>, cluster: &RestoredCluster, bumped: Option<Revision>) -> Result<(), TxError> {

@@ -145,7 +145,6 @@ fn restore_source(
         logger(Level::Info, "added member", &fields);
     }
     logger(Level::Info, "restored snapshot", &paths);
-    warn_of_reuse(restore, &new_cluster, &ready, reached.is_some(), logger);
     warn_of_owner(&config, logger);
     Ok((ready, reached))
 }
@@ -334,7 +333,7 @@ fn write_data_dir(
     logger: Logger,
 ) -> Result<(Ready, Option<Reached>), Failure> {
     new_cluster.write(disk, config).map_err(bootstrap_failure)?;
-    let temp_db = config.snap_dir().join(TEMP_DB_NAME);
+    let (written_id, temp_db) = (new_cluster.cluster_id, config.snap_dir().join(TEMP_DB_NAME));
     let failed = |action| {
         let path = temp_db.clone();
         move |error| Failure::new(compat::errno::at_path(action, &path, &error))
@@ -349,8 +348,6 @@ fn write_data_dir(
         Source::Backup(backup) => {
             let reached = reached.insert(backup.selection.fetch(disk, &temp_db, logger)?);
             restore.bump_revision = backup.assign_identity(new_cluster, reached, &restore, logger)?;
-            restore.mark_compacted = restore.bump_revision > 0;
-            new_cluster.rewrite_log(disk, config).map_err(bootstrap_failure)?;
             Some(State::restored_from(Bookmark::new(reached.history, reached.index)))
         }
     };
@@ -358,7 +355,14 @@ fn write_data_dir(
         let saved = origin.save(disk, &config.member_dir());
         saved.map_err(|error| Failure::new(compat::errno::at_path("write", &config.member_dir(), &error)))?;
     }
-    let ready = database::prepare(disk, &temp_db, new_cluster, &restore)?;
+    let database = database::check(disk, &temp_db, &restore)?;
+    if matches!(source, Source::File(_)) {
+        new_cluster.cluster_id = database.cluster_id(new_cluster.cluster_id, restore.bump_revision)?;
+    }
+    if new_cluster.cluster_id != written_id {
+        new_cluster.rewrite_log(disk, config).map_err(bootstrap_failure)?;
+    }
+    let ready = database.convert(new_cluster, restore.bump_revision)?;
     // After this rename, a member can start on the directory.
     disk.rename(&temp_db, &config.db_path()).map_err(failed("rename"))?;
     disk.sync_dir(&config.snap_dir()).map_err(failed("sync"))?;
@@ -376,21 +380,6 @@ fn clean_up(disk: &DynDisk, config: &Config, created_dir: bool) {
     }
     if created_dir {
         let _ = disk.remove_dir_all(&config.data_dir);
-    }
-}
-
-/// Warns if the new cluster reuses revisions or IDs of the old one.
-fn warn_of_reuse(restore: &Restore, new_cluster: &RestoredCluster, ready: &Ready, has_own_id: bool, logger: Logger) {
-    if restore.bump_revision == 0 {
-        let advice = "revisions continue from the snapshot's revision: clients that saw newer ones (watches, caches, \
-                      Kubernetes) would miss changes. Recommended for a cluster that was in use: restore with \
-                      --bump-revision=1000000000 --mark-compacted";
-        logger(Level::Warn, advice, &[field("revision", ready.revision)]);
-    }
-    if !has_own_id && new_cluster.members.iter().any(|member| ready.old_members.contains(&member.id())) {
-        let advice = "the new cluster has the same IDs as the old one, so it would accept an old member that is still \
-                      running. Stop all old members, or restore with another --initial-cluster-token";
-        logger(Level::Warn, advice, &[display("cluster-id", &new_cluster.cluster_id)]);
     }
 }
 

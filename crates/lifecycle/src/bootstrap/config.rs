@@ -4,9 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::Birth;
 use world::DynDisk;
 
-use super::{ExistingCluster, OpenError};
+use super::{ExistingCluster, Force, OpenError};
+use crate::decide::Decided;
+use crate::files::Name;
 use crate::repair::RepairFiles;
 
 /// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
@@ -35,11 +38,16 @@ pub struct Config {
     pub existing: Option<ExistingCluster>,
     /// `--auto-join`.
     pub auto_join: bool,
+    /// The label of a cluster that this start founds alone or forces. It must be random.
+    pub birth: Birth,
+    /// The label on which the initial members have agreed, if they have.
+    pub agreed_birth: Option<Birth>,
     /// `--force-new-cluster`.
-    pub force_new_cluster: bool,
-    /// With `--force-new-cluster`: the other members are known to be gone, or the flag was given twice. Otherwise
-    /// startup returns them in [`super::OpenError::Others`], for the caller to check.
-    pub others_given_up: bool,
+    pub force: Force,
+    /// The feature gate `ForceBumpsRevision`.
+    pub force_bumps_revision: bool,
+    /// The result of the surveys that [`OpenError::Undecided`] has asked for.
+    pub decided: Option<Decided>,
     /// `--heartbeat-interval`.
     pub tick: Duration,
     /// `--election-timeout` in ticks.
@@ -104,8 +112,11 @@ impl Config {
             join_existing: false,
             existing: None,
             auto_join: false,
-            force_new_cluster: false,
-            others_given_up: false,
+            birth: Birth::default(),
+            agreed_birth: None,
+            force: Force::No,
+            force_bumps_revision: true,
+            decided: None,
             tick: Duration::from_millis(100),
             election_ticks: 10,
             pre_vote: true,
@@ -151,6 +162,10 @@ impl Config {
 
     pub fn repair_files(&self, disk: &DynDisk) -> RepairFiles {
         RepairFiles::new(disk, &self.member_dir(), &self.wal_dir())
+    }
+
+    pub(crate) fn removal_command(&self, name: Name) -> String {
+        name.removal_command(&self.member_dir())
     }
 
     /// Wraps the failure of an operation in the `member` directory.

@@ -82,6 +82,7 @@ mod tests {
     fn a_round_waits_for_objections_and_pauses_only_if_it_settles_nothing() {
         let report = |client_urls: &[&str]| ExistingCluster {
             cluster_id: ClusterId(7),
+            birth: None,
             members: vec![member::Member {
                 id: 1,
                 client_urls: client_urls.iter().map(|url| url.to_string()).collect(),

@@ -2,11 +2,9 @@
 
 use std::path::Path;
 
-use api::pb::etcdserverpb::Metadata;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
 use member::{Member, MemberChange};
-use prost::Message;
 use wal::{Opened, Wal, WalBatch};
 use world::{DynDisk, OpenMode};
 
@@ -14,12 +12,11 @@ use super::database::{Database, exists};
 use super::initial::{
     check_not_bootstrapped, check_not_restored, check_still_member, find_local_member, initial_members,
 };
-use super::{Config, OpenError, Unconfirmed, refuse};
+use super::{Config, OpenError, Owner, Unconfirmed, refuse};
 
 /// A new member's IDs, and the members of the cluster that it bootstraps or joins.
 pub(super) struct InitialMembership {
-    own: MemberId,
-    cluster: ClusterId,
+    owner: Owner,
     members: Vec<Member>,
 }
 
@@ -29,7 +26,7 @@ pub(super) struct InitialMembership {
 /// member's WAL stays empty until the leader replicates to it.
 pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, OpenError> {
     check_wal_dir(disk, config)?;
-    let InitialMembership { own, cluster, members } = initial_membership(config)?;
+    let InitialMembership { owner, members } = initial_membership(config)?;
     // An operator may have emptied only `snap` and the WAL. The old files' quarantine is not the new member's.
     let files = config.repair_files(disk);
     if exists(disk, &files.quarantine_path())? {
@@ -38,11 +35,7 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, Op
     if !joins(config) && members.len() > 1 {
         Unconfirmed::new(disk, config).create().map_err(config.disk_error())?;
     }
-    let metadata = Metadata {
-        node_id: Some(own.0),
-        cluster_id: Some(cluster.0),
-    };
-    Wal::create(disk, &config.wal_dir(), &metadata.encode_to_vec(), config.wal_options)?.close()?;
+    Wal::create(disk, &config.wal_dir(), &owner.encode(), config.wal_options)?.close()?;
     Ok(members)
 }
 
@@ -96,11 +89,21 @@ fn new_cluster(config: &Config) -> Result<InitialMembership, OpenError> {
     if let Some(existing) = &config.existing {
         check_not_bootstrapped(existing, own)?;
         check_still_member(existing, own, cluster_id(&members))?;
-        check_not_restored(existing, cluster_id(&members))?;
+        check_not_restored(existing, own)?;
     }
+    let cluster = cluster_id(&members);
+    // Members that start without asking each other cannot agree on a label.
+    let birth = match running {
+        Some(running) if running.cluster_id == cluster => running.birth,
+        _ if members.len() == 1 => Some(config.birth),
+        _ => config.agreed_birth,
+    };
     Ok(InitialMembership {
-        own,
-        cluster: cluster_id(&members),
+        owner: Owner {
+            member: own,
+            cluster,
+            birth,
+        },
         members,
     })
 }
@@ -114,8 +117,11 @@ fn join(config: &Config) -> Result<InitialMembership, OpenError> {
     };
     let own = find_local_member(config, existing)?;
     Ok(InitialMembership {
-        own: own.id(),
-        cluster: existing.cluster_id,
+        owner: Owner {
+            member: own.id(),
+            cluster: existing.cluster_id,
+            birth: existing.birth,
+        },
         members: existing.members.clone(),
     })
 }

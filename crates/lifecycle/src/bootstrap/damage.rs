@@ -70,7 +70,7 @@ impl OpenError {
             OpenError::Replicate(_)
             | OpenError::Disk { .. }
             | OpenError::DatabaseLocked(_)
-            | OpenError::Others(..)
+            | OpenError::Undecided(_)
             | OpenError::Removed(_)
             | OpenError::NoInitialCluster
             | OpenError::Refused(_) => None,

@@ -20,7 +20,7 @@ pub fn check_not_default_member(config: &Config, opened: &Opened, names_others: 
         None => opened.member_id == member::derive_member_id(&default_urls, DEFAULT_TOKEN, None),
     };
     let was_always_alone = opened.members_at_commit == 1 && opened.cluster.removed().is_empty();
-    let asks_for_new_cluster = names_others && !config.join_existing && !config.force_new_cluster;
+    let asks_for_new_cluster = names_others && !config.join_existing && config.force == super::Force::No;
     let has_moved = !config.peer_urls.contains(&default_urls[0]);
     // A restore without flags stores the default URL and the same IDs. Only a Raft log that still begins at its first
     // entry rules that out, because each restore writes a disk snapshot.

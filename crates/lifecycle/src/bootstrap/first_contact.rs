@@ -9,18 +9,19 @@ use std::io;
 use std::path::PathBuf;
 
 use api::{ClusterId, MemberId};
-use world::{DynDisk, OpenMode};
+use world::DynDisk;
 
 use super::initial::{check_not_bootstrapped, check_not_restored, check_restored_too, check_still_member};
 use super::restore::FIRST_TERM;
 use super::wal_scan::recorded_snapshot;
 use super::{Config, ExistingCluster, OpenError, Opened};
+use crate::files::{Name, SideFile};
 
 /// The file that exists from the creation of an initial member's WAL until the confirmation.
 #[derive(Clone)]
 pub struct Unconfirmed {
     disk: DynDisk,
-    path: PathBuf,
+    file: SideFile,
     wal_dir: PathBuf,
 }
 
@@ -28,7 +29,7 @@ impl Unconfirmed {
     pub fn new(disk: &DynDisk, config: &Config) -> Unconfirmed {
         Unconfirmed {
             disk: disk.clone(),
-            path: config.member_dir().join("unconfirmed"),
+            file: SideFile::new(disk, &config.member_dir(), Name::Unconfirmed),
             wal_dir: config.wal_dir(),
         }
     }
@@ -36,21 +37,16 @@ impl Unconfirmed {
     /// # Errors
     /// From the disk, as for all methods.
     pub fn exists(&self) -> io::Result<bool> {
-        self.disk.exists(&self.path)
+        self.file.exists()
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
-        self.disk.open(&self.path, OpenMode::CreateIfMissing(0o600))?;
-        self.disk.sync_name(&self.path)
+        self.file.create()
     }
 
     /// The member may take part in Raft after this.
     pub fn remove(&self) -> io::Result<()> {
-        if self.exists()? {
-            self.disk.remove_file(&self.path)?;
-            self.disk.sync_name(&self.path)?;
-        }
-        Ok(())
+        self.file.remove()
     }
 
     /// Deletes what a stopped member has written without a confirmation. That is only derived from its flags.
@@ -65,7 +61,7 @@ impl Unconfirmed {
             ));
         }
         let segments = wal::segments(&self.disk, &self.wal_dir).map_err(io::Error::other)?;
-        let files = ["checksums", "snap/db"].map(|name| self.path.with_file_name(name));
+        let files = ["checksums", "snap/db"].map(|name| self.file.path.with_file_name(name));
         for path in files
             .into_iter()
             .chain(segments.iter().map(|name| self.wal_dir.join(name.to_string())))
@@ -81,7 +77,7 @@ impl Unconfirmed {
     /// The marker does not vouch for a volume that was mounted on the WAL's or the database's directory after it.
     fn has_history(&self) -> io::Result<bool> {
         let snapshot =
-            wal::snap::newest_name(&self.disk, &self.path.with_file_name("snap")).map_err(io::Error::other)?;
+            wal::snap::newest_name(&self.disk, &self.file.path.with_file_name("snap")).map_err(io::Error::other)?;
         let recorded = recorded_snapshot(&self.disk, &self.wal_dir).map_err(io::Error::other)?;
         if snapshot.is_some() || recorded.index() > 0 {
             return Ok(true);
@@ -131,13 +127,16 @@ impl FirstContact {
     /// # Errors
     /// This ID has run before, was removed, or belongs to a restored cluster.
     pub(crate) fn hear(&mut self, peer: MemberId, reported: &ExistingCluster) -> Result<(), OpenError> {
+        // A restore keeps the members' IDs, but not the cluster's.
+        if !self.is_restored {
+            check_not_restored(reported, self.local)?;
+        }
         if reported.cluster_id == self.cluster {
             if self.is_restored {
                 check_restored_too(peer, reported, self.local)?;
             } else {
                 check_not_bootstrapped(reported, self.local)?;
                 check_still_member(reported, self.local, self.cluster)?;
-                check_not_restored(reported, self.cluster)?;
             }
             // A peer that does not list this member has applied too little to know.
             if reported.members.iter().any(|member| member.id() == self.local) {

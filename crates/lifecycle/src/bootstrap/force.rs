@@ -1,37 +1,153 @@
-//! `--force-new-cluster`: rewrites the end of the WAL so that this member forms a cluster of its own
-//! (`docs/internals/data-directory.md#forced-new-clusters`).
-//!
-//! The other members must be permanently gone. The driver checks that first, and nothing is written before it has.
-//! Their removals are written as committed although no quorum agreed, so a surviving member must never serve
-//! again: it stops when it finds this one.
+//! `--force-new-cluster`: makes this member a cluster of its own, with a new birth
+//! (`docs/internals/data-directory.md#forced-new-clusters`). [`crate::decide`] says whether that may happen.
 //!
 //! Unlike etcd, this keeps the entries that are not known to be committed. They include the last writes that a lost
 //! leader acknowledged, because a follower learns of a commit only from the next message. The exception is an
 //! uncommitted removal of this member, which is dropped with all entries after it.
+//!
+//! A force has happened once [`begin`] has committed the removals of the others. Every start then runs [`finish`] before
+//! anything is served, with or without the flag.
 
-use api::MemberId;
 use api::pb::raftpb::Entry;
-use member::{Member, MemberChange, State};
+use api::{MemberId, RaftIndex};
+use backend::Origin;
+use member::{DiskSnapshot, Member, MemberChange, State};
+use serde::{Deserialize, Serialize};
 use wal::{Opened, WalBatch};
-use world::{DynDisk, RecoveryPath, mark};
+use world::{DynDisk, RecoveryPath, fail, mark};
 
 use super::create::conf_entry;
-use super::database::Database;
+use super::database::{self, Database};
 use super::lineage::{LineageFiles, Predecessor};
-use super::{Config, Note, OpenError, ids_of, replay};
+use super::offline::OfflineApplier;
+use super::restore::FIRST_TERM;
+use super::wal_scan::WalScan;
+use super::{Config, Note, OpenError, Owner, replay};
+use crate::files::{Content, Name, SideFile, VERSION};
 
 /// The peer URL that etcd gives a member that is missing from its own membership. `etcdctl member update` corrects it.
 pub(super) const PLACEHOLDER_URL: &str = "http://localhost:2380";
 
-/// How many of the WAL's entries stay, and the membership after them.
-pub(super) struct Kept {
-    entries: usize,
-    state: State,
+/// How far a birth raises the revision, so that it issues none that a client has seen before.
+pub const REVISION_BUMP: u64 = 1_000_000_000;
+
+/// `--force-new-cluster`. The last two result from [`Config::remaining_force`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Force {
+    #[default]
+    No,
+    Once,
+    /// It overrides a refusal.
+    Twice,
+    /// It has completed before.
+    Completed,
+    /// It was refused before, or this process has already acted on it.
+    Spent,
 }
 
-/// Decides without changing a file.
-pub(super) fn prepare(config: &Config, metadata: &[u8], all: &[Entry], database: &Database) -> Result<Kept, OpenError> {
-    let (member, cluster) = ids_of(metadata)?;
+impl Force {
+    pub fn is_unspent(self) -> bool {
+        matches!(self, Force::Once | Force::Twice)
+    }
+}
+
+/// What the flag has done since the last start without it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+enum Use {
+    /// A force is being written in this term.
+    Begun {
+        term: u64,
+        bump: u64,
+    },
+    Completed,
+    /// It has completed with the doubled flag.
+    Overridden,
+    Refused,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Marker {
+    version: u32,
+    #[serde(flatten)]
+    used: Use,
+}
+
+fn marker(disk: &DynDisk, config: &Config) -> SideFile {
+    SideFile::new(disk, &config.member_dir(), Name::Force)
+}
+
+fn record(disk: &DynDisk, config: &Config, used: Use) -> Result<(), OpenError> {
+    let record = Marker { version: VERSION, used };
+    marker(disk, config).write(&record).map_err(config.disk_error())
+}
+
+fn record_completed(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+    record(
+        disk,
+        config,
+        if config.force == Force::Twice {
+            Use::Overridden
+        } else {
+            Use::Completed
+        },
+    )
+}
+
+pub(crate) fn record_refused(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+    record(disk, config, Use::Refused)
+}
+
+/// A force by 0.4.0 has left only its lineage.
+fn has_forced_lineage(disk: &DynDisk, config: &Config) -> bool {
+    let lineage = LineageFiles::new(disk, &config.member_dir()).lineage();
+    lineage.is_ok_and(|lineage| lineage.is_some_and(|lineage| lineage.is_forced()))
+}
+
+impl Config {
+    /// What is left of [`Config::force`] after its earlier uses.
+    ///
+    /// # Errors
+    /// From the disk.
+    pub fn remaining_force(&self, disk: &DynDisk) -> Result<Force, OpenError> {
+        if !self.force.is_unspent() {
+            return Ok(self.force);
+        }
+        let used = match marker(disk, self).read::<Marker>().map_err(self.disk_error())? {
+            Content::Valid(marker) => marker.used,
+            Content::Missing if has_forced_lineage(disk, self) => Use::Completed,
+            Content::Missing | Content::Empty => return Ok(self.force),
+            Content::Invalid => Use::Refused,
+        };
+        Ok(match (used, self.force) {
+            (Use::Begun { .. }, force) | (Use::Completed | Use::Refused, force @ Force::Twice) => force,
+            (Use::Completed | Use::Overridden, _) => Force::Completed,
+            (Use::Refused, _) => Force::Spent,
+        })
+    }
+}
+
+/// Call it when a start has succeeded. One with the flag spends it, even if there was no member to remove: the cluster
+/// may grow later. One without the flag makes it usable again.
+pub(super) fn record_start(disk: &DynDisk, config: &Config, is_successor: bool) -> Result<(), OpenError> {
+    match config.force {
+        Force::Once | Force::Twice => record_completed(disk, config),
+        Force::Completed | Force::Spent => Ok(()),
+        // Without a marker, the lineage would count as one.
+        Force::No if is_successor && has_forced_lineage(disk, config) => {
+            marker(disk, config).clear().map_err(config.disk_error())
+        }
+        Force::No => marker(disk, config).remove().map_err(config.disk_error()),
+    }
+}
+
+/// How many of the WAL's entries stay, and the membership after them.
+pub(super) struct Kept {
+    pub entries: usize,
+    pub state: State,
+}
+
+pub(super) fn kept(config: &Config, member: MemberId, all: &[Entry], database: &Database) -> Result<Kept, OpenError> {
     let applied = database.backend.consistent_index().0;
     let (mut state, mut entries) = (database.state.clone(), 0);
     // Startup has already refused a committed removal.
@@ -44,55 +160,50 @@ pub(super) fn prepare(config: &Config, metadata: &[u8], all: &[Entry], database:
         }
         entries += 1;
     }
-    let others: Vec<Member> = state.members.values().filter(|other| other.id() != member).cloned().collect();
-    if !others.is_empty() && !config.others_given_up {
-        return Err(OpenError::Others(cluster, others));
-    }
     Ok(Kept { entries, state })
 }
 
-/// Commits the WAL's entries, and appends the removals of all other members. Idempotent.
-pub(super) fn new_cluster(
+/// Commits the WAL's entries, and the removals of all other members. [`finish`] adds `bump` to the revision.
+pub(super) fn begin(
     disk: &DynDisk,
     config: &Config,
-    log: &mut Opened,
+    mut log: Opened,
     database: &Database,
-    notes: &mut Vec<Note>,
-) -> Result<(), OpenError> {
-    let (member, cluster) = ids_of(&log.metadata)?;
+    bump: u64,
+) -> Result<Note, OpenError> {
+    let owner = Owner::decode(&log.metadata)?.with_database(&database.backend);
     let mut commit = log.hard_state.commit().max(database.backend.consistent_index().0);
-    let Kept { entries, state } = prepare(config, &log.metadata, &log.entries, database)?;
-    log.entries.truncate(entries);
-    let last = log.entries.last().and_then(|entry| entry.index).unwrap_or(0);
+    let Kept { entries, state } = kept(config, owner.member, &log.entries, database)?;
+    let last = log.entries[..entries].last().map_or(0, Entry::index);
     let kept = last.saturating_sub(commit) as usize;
     commit = commit.max(last);
-    let term = log.hard_state.term.unwrap_or(0);
+    let term = log.hard_state.term().max(FIRST_TERM.0);
     let mut entries = Vec::new();
-    for change in changes(&state, member) {
+    for change in changes(&state, owner.member) {
         commit += 1;
         entries.push(conf_entry(&change, commit, term));
     }
-    log.hard_state.commit = Some(commit);
+    record(disk, config, Use::Begun { term, bump })?;
+    (log.hard_state.term, log.hard_state.commit) = (Some(term), Some(commit));
     log.wal.append(&WalBatch {
         entries: &entries,
         hard_state: Some(&log.hard_state),
     })?;
-    log.wal.sync()?;
+    log.wal.close()?;
     // After the WAL, so that no member that still belongs to its cluster has this record. If a crash loses it, the old
     // members recognize this one by its removals, as they do a forced etcd.
+    let predecessor = Predecessor::new(Some(owner.cluster), owner.birth, owner.member, &state);
     LineageFiles::new(disk, &config.member_dir())
-        .record_forced(cluster, Predecessor::new(Some(cluster), member, &state))
+        .record_forced(owner.cluster, predecessor)
         .map_err(config.disk_error())?;
     mark(RecoveryPath::ClusterForced);
     let changed = entries.len();
-    log.entries.append(&mut entries);
-    notes.push(Note::ForcedNewCluster { kept, changed });
-    Ok(())
+    Ok(Note::ForcedNewCluster { kept, changed, bump })
 }
 
 /// The changes that leave `member` as the only member. It becomes a voter first, because Raft rejects a configuration
 /// without voters.
-fn changes(state: &State, member: MemberId) -> Vec<MemberChange> {
+pub(super) fn changes(state: &State, member: MemberId) -> Vec<MemberChange> {
     let mut changes = Vec::new();
     match state.members.get(&member.0) {
         None => changes.push(MemberChange::Add(Member {
@@ -106,4 +217,54 @@ fn changes(state: &State, member: MemberId) -> Vec<MemberChange> {
     let others = state.members.keys().filter(|id| **id != member.0);
     changes.extend(others.map(|id| MemberChange::Remove(*id)));
     changes
+}
+
+/// Completes a force that has begun, if there is one. Each step can be repeated.
+///
+/// The new birth begins at an index that has no entry, as after a leader's snapshot. So no member, backup or recovery
+/// can reach it by replaying entries, which would miss the raised revision.
+pub(super) fn finish(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+    let found = marker(disk, config).read::<Marker>().map_err(config.disk_error())?;
+    let Some(Use::Begun { term, bump }) = found.valid().map(|marker| marker.used) else {
+        return Ok(());
+    };
+    if !wal::exists(disk, &config.wal_dir())? {
+        return Ok(());
+    }
+    let mut options = database::file(disk, config).options;
+    options.reads_keys = true;
+    let database = Database::open(disk, &config.db_path(), options)?;
+    let scan = WalScan::read(disk, config, false)?;
+    let content = scan.scanned.content()?;
+    let (owner, commit) = (Owner::decode(content.metadata)?, content.hard_state.commit());
+    let committed = replay::committed(content.entries, &content.hard_state);
+    let applied = database.backend.consistent_index().0;
+    let members = replay::membership(config, committed, applied, &database)?;
+    // The force was cut off before its commit, or another program has run on these files since.
+    if content.hard_state.term() != term || !changes(&members, owner.member).is_empty() {
+        return Ok(());
+    }
+    if scan.snapshot.index() < commit {
+        let start = (RaftIndex(commit + 1), api::Term(term));
+        let mut birth = database.backend.origin().map(|origin| origin.birth);
+        let mut applier = OfflineApplier::of(disk, database, config)?;
+        fail::point("forceBeforeApply");
+        if applied <= commit {
+            applier.apply_all(committed.iter().filter(|entry| entry.index() > applied))?;
+            fail::point("forceBeforeBirth");
+            let origin = Origin {
+                cluster: owner.cluster,
+                birth: *birth.insert(config.birth),
+            };
+            applier.give_birth(origin, start, bump)?;
+        }
+        fail::point("forceBeforeSnapshot");
+        let snapshot = DiskSnapshot::of(&applier.members()?, start.0, start.1);
+        snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
+        let mut log = scan.open(config)?;
+        log.wal.begin_anew(&Owner { birth, ..owner }.encode(), &snapshot.record())?;
+        log.wal.close()?;
+        fail::point("forceAfterSnapshot");
+    }
+    record_completed(disk, config)
 }

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 use member::Member;
 
 use super::assessment::{shell_word, without_data};
@@ -15,6 +15,7 @@ use super::{Config, OpenError, refuse};
 pub struct ExistingCluster {
     /// From the `X-Etcd-Cluster-ID` header.
     pub cluster_id: ClusterId,
+    pub birth: Option<Birth>,
     /// Peer URLs are compared as strings. The driver replaces a URL that resolves to one in `--initial-cluster` with
     /// that spelling.
     pub members: Vec<Member>,
@@ -149,8 +150,8 @@ pub(super) fn check_still_member(
 }
 
 /// Refuses to bootstrap an initial member of a restored cluster. It would lack the restored keys.
-pub(super) fn check_not_restored(existing: &ExistingCluster, cluster: ClusterId) -> Result<(), OpenError> {
-    if existing.cluster_id == cluster && existing.is_restored {
+pub(super) fn check_not_restored(existing: &ExistingCluster, own: MemberId) -> Result<(), OpenError> {
+    if existing.is_restored && existing.members.iter().any(|member| member.id() == own) {
         return refuse(
             "the other members were restored from a snapshot, and this data directory is empty. Restore the same \
              snapshot for this member too (etcdutl snapshot restore); or, once they have a leader, start it with \

@@ -12,11 +12,12 @@ mod damage;
 mod database;
 pub(crate) mod default_member;
 mod first_contact;
-mod force;
+pub(crate) mod force;
 mod initial;
 pub(crate) mod lineage;
 mod note;
 pub(crate) mod offline;
+mod owner;
 pub(crate) mod repair;
 mod replay;
 pub(crate) mod restore;
@@ -30,20 +31,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::pb::etcdserverpb::Metadata;
 use api::pb::walpb;
-use api::{ClusterId, MemberId, RaftIndex, Term};
+use api::{Birth, ClusterId, MemberId, RaftIndex, Term};
 use member::{
     Alarms, Applier, Auth, Cluster, DatabaseFile, Duties, DutiesConfig, Handles, Lessor, LoadError, Member, Parts,
     Progress, Quota, RequestIds, Start, UnsupportedDatabase,
 };
-use prost::Message;
 use wal::{SnapError, Wal, WalError, snap};
 use world::DynDisk;
 
+use crate::decide::{self, Course};
 use crate::repair::Evidence;
+use assessment::standing::Standing;
 use assessment::start::Fitting;
 use database::{Database, Loaded};
+use lineage::LineageFiles;
 use wal_scan::WalScan;
 use world::{RecoveryPath, mark};
 
@@ -53,8 +55,10 @@ pub use contact_round::ContactRound;
 pub use create::derive_ids;
 pub(crate) use create::formation_of;
 pub use first_contact::{FirstContact, Unconfirmed};
+pub use force::{Force, REVISION_BUMP};
 pub use initial::ExistingCluster;
 pub use note::Note;
+pub use owner::Owner;
 pub(crate) use replay::apply_conf_changes;
 
 /// Only the member's own user may access its directories.
@@ -64,6 +68,7 @@ const DIR_MODE: u32 = 0o700;
 pub struct Opened {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
+    pub birth: Option<Birth>,
     /// The replicator's initial state.
     pub start: Start,
     /// For a new member: the members of the cluster that it bootstraps or joins. The transport needs them before the
@@ -96,6 +101,7 @@ impl Opened {
         Handles {
             member_id: self.member_id,
             cluster_id: self.cluster_id,
+            birth: self.birth,
             store: self.store.clone(),
             backend: self.backend.clone(),
             lessor: self.lessor.clone(),
@@ -136,10 +142,9 @@ pub enum OpenError {
     /// Another process has locked the database file. The caller retries; etcd does so indefinitely.
     #[error("{}: the database file is locked by another process", .0.display())]
     DatabaseLocked(PathBuf),
-    /// `--force-new-cluster` would remove these members, and the caller must first check that they are gone. Nothing
-    /// was written.
-    #[error("--force-new-cluster: the other members must be checked for a leader first")]
-    Others(ClusterId, Vec<Member>),
+    /// The files alone do not allow a start, so the caller must hold an [`crate::Inquiry`]. Nothing was written.
+    #[error("the other members must be asked first")]
+    Undecided(Box<Standing>),
     /// The WAL has no entries yet, so the caller must retry with [`Config::initial_cluster`]. It may leave that empty
     /// beside a WAL, because a restart must not depend on the bootstrap flags or their DNS names.
     #[error("the first startup was interrupted, and needs --initial-cluster to continue")]
@@ -182,29 +187,27 @@ fn lost<T>(evidence: Evidence, text: String) -> Result<T, OpenError> {
     Err(OpenError::Lost(evidence, text))
 }
 
-fn ids_of(metadata: &[u8]) -> Result<(MemberId, ClusterId), OpenError> {
-    match Metadata::decode(metadata) {
-        Ok(metadata) => Ok((MemberId(metadata.node_id()), ClusterId(metadata.cluster_id()))),
-        Err(error) => lost(Evidence::Wal, format!("WAL metadata: {error}")),
-    }
-}
-
 /// Opens or creates the member of `config`. `unix_ms` is the wall clock, which seeds the request IDs and the election
 /// jitter. `now` is the time since the process started, on the clock that all later calls use.
 ///
 /// # Errors
 /// See [`OpenError`]. Data that is damaged, or that another process has locked, is not modified.
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
-    let mut notes = Vec::new();
     prepare_dirs(disk, config)?;
+    force::finish(disk, config)?;
+    let config = &Config {
+        force: config.remaining_force(disk)?,
+        ..config.clone()
+    };
+    let mut notes = Vec::new();
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
     let (mut database, scan) = open_database(disk, config, clean_stop.is_proven(), unix_ms, &mut notes)?;
+    let mut course = Course::Resume;
     if let Some(scan) = &scan {
         let log = scan.scanned.content()?;
         v2::reconcile(disk, config, log.entries, &scan.snapshot, &mut database, &mut notes)?;
-        if config.force_new_cluster {
-            force::prepare(config, log.metadata, log.entries, &database)?;
-        }
+        let standing = Standing::read(disk, config, scan, &database)?;
+        course = decide::course(config, &standing).ok_or_else(|| OpenError::Undecided(Box::new(standing)))?;
     }
     let loaded = database.load(disk, config, &mut notes)?;
     // The stored data has passed all checks, so its files may change from here on.
@@ -223,7 +226,21 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         }
     };
     notes.extend(log.repaired.take().map(Note::LogRepaired));
-    let (member_id, cluster_id) = ids_of(&log.metadata)?;
+    if let Course::Force { bump } = course {
+        // The corrections of `v2::reconcile` would be lost with the entries that they come from.
+        database.committer.commit()?;
+        notes.push(force::begin(disk, config, log, &database, bump)?);
+        drop((database, loaded));
+        return open_forced(disk, config, now, unix_ms, notes);
+    }
+    if matches!(config.force, Force::Completed | Force::Spent) {
+        notes.push(Note::ForceSpent);
+    }
+    let owner = Owner::decode(&log.metadata)?.with_database(&database.backend);
+    let (member_id, cluster_id) = (owner.member, owner.cluster);
+    if let Some(origin) = owner.origin() {
+        database.backend.set_origin(origin);
+    }
     if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
         mark(RecoveryPath::FirstStartCutOff);
     }
@@ -233,9 +250,8 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         // first-contact check is only for an initial member that has done neither.
         Unconfirmed::new(disk, config).remove().map_err(config.disk_error())?;
     }
-    if config.force_new_cluster && had_wal {
-        force::new_cluster(disk, config, &mut log, &database, &mut notes)?;
-    }
+    let is_successor = LineageFiles::new(disk, &config.member_dir()).record_start(!had_wal);
+    force::record_start(disk, config, is_successor.map_err(config.disk_error())?)?;
     let (committed, applied) = (
         replay::committed(&log.entries, &log.hard_state),
         database.backend.consistent_index(),
@@ -267,10 +283,25 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         loaded,
         start,
         cluster,
+        birth: owner.birth,
         initial_peers,
         members_at_commit,
     };
     Ok(assemble(config, now, database, log.wal, recovered, ids, notes))
+}
+
+/// Opens the result of a force that has just begun. `notes` are those of that start.
+fn open_forced(
+    disk: &DynDisk,
+    config: &Config,
+    now: Duration,
+    unix_ms: u64,
+    mut notes: Vec<Note>,
+) -> Result<Opened, OpenError> {
+    let mut opened = open(disk, config, now, unix_ms)?;
+    notes.extend(opened.notes.into_iter().filter(|note| *note != Note::ForceSpent));
+    opened.notes = notes;
+    Ok(opened)
 }
 
 /// Opens the database that fits the WAL, and updates the recorded quarantine. `is_settled` says that the page cache is
@@ -289,7 +320,7 @@ fn open_database(
     file.options.settled = is_settled;
     file.options.reads_keys = true;
     // A forced cluster removes the members that could repair this one.
-    if (quarantine.is_some() || config.force_new_cluster)
+    if (quarantine.is_some() || config.force.is_unspent())
         && let Some(checksums) = &mut file.options.checksums
     {
         checksums.outlines_from = u64::MAX;
@@ -334,6 +365,7 @@ struct Recovered {
     loaded: Loaded,
     start: Start,
     cluster: Cluster,
+    birth: Option<Birth>,
     initial_peers: Vec<Member>,
     members_at_commit: usize,
 }
@@ -388,6 +420,7 @@ fn assemble(
         auth: auth.clone(),
         member_id: cluster.local_id(),
         cluster_id: cluster.cluster_id(),
+        birth: recovered.birth,
         start: recovered.start,
         initial_peers: recovered.initial_peers,
         members_at_commit: recovered.members_at_commit,

@@ -23,8 +23,10 @@ pub enum Note {
     /// corrected.
     PromotedVoter(MemberId),
     /// `--force-new-cluster` committed `kept` entries that were not known to be committed, and wrote `changed`
-    /// membership changes.
-    ForcedNewCluster { kept: usize, changed: usize },
+    /// membership changes. It added `bump` to the revision.
+    ForcedNewCluster { kept: usize, changed: usize, bump: u64 },
+    /// `--force-new-cluster` was ignored, because an earlier start has used it.
+    ForceSpent,
     /// This many keys refer to a lease that does not exist. etcd also only logs them.
     KeysWithoutLease(usize),
     /// This `.snap` file of etcd 3.5 holds keys of the v2 API.
@@ -57,10 +59,14 @@ impl std::fmt::Display for Note {
             Note::PromotedVoter(id) => {
                 write!(f, "member {id} is a voter, but the database recorded it as a learner: corrected")
             }
-            Note::ForcedNewCluster { kept, changed } => write!(
+            Note::ForcedNewCluster { kept, changed, bump } => write!(
                 f,
-                "forced a new cluster: kept {kept} entries that were not known to be committed, and wrote {changed} \
-                 membership changes"
+                "forced a new cluster: kept {kept} entries that were not known to be committed, wrote {changed} \
+                 membership changes, and raised the revision by {bump}"
+            ),
+            Note::ForceSpent => f.write_str(
+                "--force-new-cluster is spent, so this is an ordinary start: remove the flag. To force again, start this \
+                 member once without the flag, and then with it",
             ),
             Note::KeysWithoutLease(count) => write!(f, "{count} keys are attached to a lease that does not exist"),
         }

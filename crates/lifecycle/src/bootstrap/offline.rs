@@ -1,4 +1,4 @@
-//! Applies Raft entries to a database offline, to restore a backup or to salvage a WAL.
+//! Applies Raft entries to a database offline, to restore a backup, to salvage a WAL, or to complete a force.
 //!
 //! It uses the same applier as a running member, but has no WAL, no peers and no waiting callers.
 
@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::pb::raftpb::Entry;
-use api::{ClusterId, MemberId, RaftIndex, Term};
-use backend::{Backend, Committer, Options};
+use api::{ClusterId, MemberId, RaftIndex, Revision, Term};
+use backend::{Backend, Batch, Bucket, Committer, Options, Origin, RevisionKey, schema};
+use bytes::Bytes;
 use member::{Applier, ApplyError, ApplyOutcome, Cluster, Committed, DatabaseFile, Parts, Progress, Quota, RequestIds};
 use mvcc::{Step, Store};
 use world::DynDisk;
 
 use super::database::{Database, Loaded};
-use super::{Config, OpenError};
+use super::{Config, OpenError, refuse};
 
 /// Operations per commit. Large, because no caller waits for a commit, and each costs two syncs.
 const BATCH_LIMIT: usize = 50_000;
@@ -59,7 +60,10 @@ impl OfflineApplier {
             ..Options::default()
         };
         let (backend, committer) = Backend::open(disk, path, options)?;
-        let mut database = Database::of(backend, committer, path)?;
+        OfflineApplier::of(disk, Database::of(backend, committer, path)?, config)
+    }
+
+    pub(super) fn of(disk: &DynDisk, mut database: Database, config: &Config) -> Result<OfflineApplier, OpenError> {
         let Loaded {
             store,
             writer,
@@ -74,7 +78,7 @@ impl OfflineApplier {
             backend: backend.clone(),
             file: DatabaseFile {
                 disk: disk.clone(),
-                snap_dir: path.to_owned(),
+                snap_dir: config.snap_dir(),
                 options: Options::default(),
             },
             leases,
@@ -120,6 +124,36 @@ impl OfflineApplier {
             while compaction.step().map_err(failed)? == Step::More {}
         }
         Ok(())
+    }
+
+    pub(super) fn apply_all<'e>(&mut self, entries: impl Iterator<Item = &'e Entry>) -> Result<(), OpenError> {
+        for entry in entries {
+            self.apply(entry).or_else(|error| refuse(error.to_string()))?;
+            if self.should_commit() {
+                self.commit()?;
+            }
+        }
+        self.commit()
+    }
+
+    /// In one commit: labels the database, moves it to the position `start`, and adds `bump` to its revision.
+    pub(super) fn give_birth(&mut self, origin: Origin, start: (RaftIndex, Term), bump: u64) -> Result<(), OpenError> {
+        let mut batch = Batch::new();
+        if bump > 0 {
+            // An empty key-value pair sets the store's revision. The member compacts up to it when it starts.
+            let revision = Revision::new(self.revision().saturating_add_unsigned(bump), 0);
+            batch.put_revision(RevisionKey::put(revision), Bytes::new());
+            batch.put(Bucket::Meta, schema::SCHEDULED_COMPACT, revision.to_key().to_vec());
+        }
+        batch.set_consistent_index(start.0, start.1);
+        self.backend.set_origin(origin);
+        self.backend.append(batch);
+        self.commit()
+    }
+
+    /// The membership as of the last applied entry.
+    pub(super) fn members(&self) -> Result<member::State, OpenError> {
+        Ok(member::load_cluster(&self.backend.view())?)
     }
 
     /// Whether enough changes are pending that the caller should commit before it applies more.

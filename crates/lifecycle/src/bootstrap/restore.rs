@@ -6,17 +6,15 @@
 
 use std::path::{Path, PathBuf};
 
-use api::pb::etcdserverpb::Metadata;
 use api::pb::raftpb;
-use api::{ClusterId, MemberId, RaftIndex, Term};
+use api::{Birth, ClusterId, MemberId, RaftIndex, Term};
 use member::{DiskSnapshot, Member, MemberChange, State};
-use prost::Message;
 use wal::{Wal, WalBatch};
 use world::DynDisk;
 
 use super::create::{cluster_id, conf_entry, own_id};
 use super::initial::initial_members;
-use super::{Config, OpenError, create_dir_durably, sync_dirs};
+use super::{Config, OpenError, Owner, create_dir_durably, sync_dirs};
 
 /// The term of a new cluster's initial entries.
 pub(super) const FIRST_TERM: Term = Term(1);
@@ -42,6 +40,15 @@ impl RestoredCluster {
             cluster_id: cluster_id(&members),
             members,
         })
+    }
+
+    /// The label of the restored database. The members are restored separately, so only the cluster ID can be their
+    /// common birth.
+    pub fn origin(&self) -> backend::Origin {
+        backend::Origin {
+            cluster: self.cluster_id,
+            birth: Birth(self.cluster_id.0),
+        }
     }
 
     /// The consistent index and term that the restored database must have.
@@ -104,11 +111,12 @@ impl RestoredCluster {
 
     fn write_wal(&self, disk: &DynDisk, config: &Config, dir: &Path, snapshot: &DiskSnapshot) -> Result<(), OpenError> {
         let (index, term) = self.applied();
-        let metadata = Metadata {
-            node_id: Some(self.member_id.0),
-            cluster_id: Some(self.cluster_id.0),
+        let owner = Owner {
+            member: self.member_id,
+            cluster: self.cluster_id,
+            birth: Some(self.origin().birth),
         };
-        let mut log = Wal::create(disk, dir, &metadata.encode_to_vec(), config.wal_options)?;
+        let mut log = Wal::create(disk, dir, &owner.encode(), config.wal_options)?;
         let added = self.members.iter().cloned().zip(1..);
         let entries: Vec<raftpb::Entry> = added
             .map(|(member, index)| conf_entry(&MemberChange::Add(member), index, term.0))

@@ -1,8 +1,8 @@
 //! Rejects a WAL in `--wal-dir` if the database belongs to the WAL in the data directory.
 //!
 //! An operator restores into a new data directory, and the member keeps its old `--wal-dir` or gets it back later.
-//! Replaying that WAL would bring back the discarded writes. The IDs do not reveal this, because a restore with the same
-//! flags derives the same ones.
+//! Replaying that WAL would bring back the discarded writes. The IDs do not reveal this if etcd's tool has restored
+//! with the same flags.
 
 use std::path::Path;
 
@@ -12,10 +12,9 @@ use api::pb::walpb;
 use wal::{ReadOutcome, WalError};
 use world::DynDisk;
 
-use super::{Config, OpenError, refuse, wal_scan};
+use super::{Config, OpenError, refuse, replay, wal_scan};
 
-/// A WAL that was copied to `--wal-dir` passes. It equals its original at first, and once the member has run, the
-/// database's index `applied` is beyond the end of the original.
+/// A WAL that was copied to `--wal-dir` passes, because it equals or continues its original.
 pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Result<(), OpenError> {
     let (given_dir, own_dir) = (config.wal_dir(), config.default_wal_dir());
     if given_dir == own_dir {
@@ -26,12 +25,17 @@ pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Resu
         // There is no second WAL, or only a leftover, which may be on a failed disk.
         return Ok(());
     };
-    let is_same = |given: ReadOutcome| {
-        given.metadata == own.metadata && given.hard_state == own.hard_state && given.entries == own.entries
+    let last = |log: &ReadOutcome| log.entries.last().map(|entry| (entry.term(), entry.index()));
+    let continues = |given: ReadOutcome| {
+        given.metadata == own.metadata
+            && given.start_found == own.start_found
+            && given.hard_state.term() >= own.hard_state.term()
+            && last(&given) >= last(&own)
+            && given.entries.starts_with(replay::committed(&own.entries, &own.hard_state))
     };
     // The names come first, so that a long WAL is not read only to be refused.
-    if wal::segments(disk, &given_dir)? == wal::segments(disk, &own_dir)?
-        && wal::read(disk, &given_dir, &start).is_ok_and(is_same)
+    if wal::segments(disk, &given_dir)?.starts_with(&wal::segments(disk, &own_dir)?)
+        && wal::read(disk, &given_dir, &start).is_ok_and(continues)
     {
         return Ok(());
     }

@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use api::pb::raftpb;
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 use bytes::Bytes;
 use member::Member;
 use mvcc::HashKv;
 
 use super::{Fingerprint, Status};
+use crate::bootstrap::assessment::standing::Standing;
 use crate::bootstrap::repair::Identity;
 use crate::bootstrap::{Config, ExistingCluster, FirstContact};
+use crate::decide::{Decided, Spent};
 use crate::repair::Quarantine;
 
 /// Each variant names the events that can be its result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Open the data directory, and start the member: `Started`, `Empty`, `Corrupt` or `StartFailed`.
+    /// Open the data directory, and start the member: `Started`, `Empty`, `Undecided`, `Corrupt` or `StartFailed`.
     Start(Entry),
     /// Ask the other initial members for their membership: `Reported`. The driver may stop waiting for slower ones once
     /// this copy of the state is confirmed.
@@ -66,10 +68,13 @@ pub enum Entry {
     Stored,
     /// By its data, even with a corrupt revision.
     Unsalvaged,
+    /// By its data, after the surveys that this has required.
+    Decided(Decided),
     /// As an initial member.
     Form {
         initial_cluster: Vec<(String, String)>,
         formation: u32,
+        birth: Option<Birth>,
     },
     /// As the unstarted member that this cluster lists.
     Join(ExistingCluster),
@@ -82,7 +87,9 @@ impl Entry {
             Entry::Form {
                 initial_cluster,
                 formation,
-            } => (config.initial_cluster, config.formation) = (initial_cluster, formation),
+                birth,
+            } => (config.initial_cluster, config.formation, config.agreed_birth) = (initial_cluster, formation, birth),
+            Entry::Decided(decided) => config.decided = Some(decided),
             Entry::Join(cluster) => config.join(cluster),
         }
     }
@@ -94,6 +101,8 @@ pub enum End {
     /// By a signal, or by the program that embeds it.
     Requested,
     Removed,
+    /// Its member stops for a successor, and the process continues.
+    Superseded,
     Failed,
     /// Only the member stops, and the process continues.
     Restart,
@@ -137,6 +146,10 @@ pub enum Task {
     SetAside(Quarantine),
     /// Delete what an initial member has written without a confirmation.
     DiscardUnconfirmed,
+    /// Record a refusal, so that a supervisor's retry does not overcome it.
+    Spend(Spent),
+    /// Delete the record that this member is superseded.
+    EndVerdict,
 }
 
 #[derive(Clone, Debug)]
@@ -147,6 +160,8 @@ pub enum Event {
     Reported(Vec<(MemberId, ExistingCluster)>),
     /// There is no data, and `--auto-join` is set. Nothing was written.
     Empty,
+    /// From [`crate::OpenError::Undecided`].
+    Undecided(Box<Standing>),
     /// The member was closed again, because of this result of [`super::corruption_to_salvage`].
     Corrupt(String),
     /// `None` if the failure shows no damage.
@@ -214,6 +229,8 @@ pub struct Local {
     pub since_last_repair: Option<Duration>,
     /// See [`Task::MarkReplacing`].
     pub is_replacing: bool,
+    /// The record that this member is superseded exists, or may exist.
+    pub has_verdict: bool,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@
 //! Invariants:
 //!
 //! - Only responses that pass `identity` count, and each process counts once.
-//! - One member, the founder, draws the IDs of a new cluster, and the others take them from it.
+//! - One member, the founder, draws the IDs and the birth of a new cluster, and the others take them from it.
 //! - A member with old data is admitted only if its cluster still lists it, or it has asked for the removal itself.
 //! - The leader is asked only if the disk has room for the cluster's database.
 
@@ -99,6 +99,7 @@ impl Join {
         identity::check_cluster(&self.config, status, &cluster, context)?;
         self.accepted = Some(cluster.cluster_id);
         self.config.formation = identity::formation(&self.config, &cluster).unwrap_or(self.config.formation);
+        self.config.agreed_birth = cluster.birth;
         let has_run = cluster.members.iter().any(Member::has_run);
         Ok(Some(if status.is_current && has_run {
             Answer::Current(cluster)
@@ -239,6 +240,7 @@ impl Lifecycle {
             // These hosts may run etcd later, which recognizes its running cluster only by the IDs that it derives. A
             // sole founder asks no peer, so those would only let it merge with a cluster that grew from it.
             (Stage::CheckBackup, Event::Done(Ok(()))) if !self.config.auto_join && !join.listed().is_empty() => {
+                join.config.agreed_birth = Some(self.config.birth);
                 self.form(*join)
             }
             (Stage::CheckBackup, Event::Done(Ok(()))) => {
@@ -248,6 +250,7 @@ impl Lifecycle {
                 );
                 // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
                 join.config.formation = self.settings.random.max(1);
+                join.config.agreed_birth = Some(self.config.birth);
                 self.settings.random = self.settings.random.wrapping_add(1);
                 self.form(*join)
             }
@@ -374,6 +377,7 @@ impl Lifecycle {
         self.start(Entry::Form {
             initial_cluster: join.config.initial_cluster,
             formation: join.config.formation,
+            birth: join.config.agreed_birth,
         })
     }
 

@@ -18,6 +18,7 @@ mod salvage;
 mod state;
 mod status;
 mod storage;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod transitions;

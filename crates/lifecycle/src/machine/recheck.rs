@@ -36,7 +36,8 @@ fn needs_recheck(action: &Action) -> bool {
 
 impl Lifecycle {
     pub(super) fn recheck_before(&mut self, action: Action) -> Action {
-        if self.phase().has_member() || !needs_recheck(&action) {
+        // A superseded process acts on no finding about its data.
+        if self.phase().has_member() || self.phase() == Phase::Superseded || !needs_recheck(&action) {
             return action;
         }
         self.recheck = Some(Recheck::Before(action));

@@ -20,7 +20,7 @@ pub(super) enum Fallback {
 /// because its first commit overwrites the previous one, which may be intact.
 pub fn corruption_to_salvage(entry: &Entry, opened: &Opened, files: &RepairFiles) -> Option<String> {
     let detail = opened.backend.damage()?;
-    let is_new = *entry == Entry::Stored && matches!(files.quarantine(), Ok(None));
+    let is_new = matches!(entry, Entry::Stored | Entry::Decided(_)) && matches!(files.quarantine(), Ok(None));
     (is_new && opened.members_at_commit == 1).then_some(detail)
 }
 

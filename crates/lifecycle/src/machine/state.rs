@@ -21,11 +21,13 @@ pub enum Phase {
     Serving,
     /// It sends its clients away, and stops its member.
     Draining,
+    /// A recovered cluster has replaced its own. It serves nothing, and waits in case that is undone.
+    Superseded,
 }
 
 impl Phase {
     /// In the order of their discriminants.
-    pub const ALL: [Phase; 7] = [
+    pub const ALL: [Phase; 8] = [
         Phase::Starting,
         Phase::Joining,
         Phase::Repairing,
@@ -33,6 +35,7 @@ impl Phase {
         Phase::CatchingUp,
         Phase::Serving,
         Phase::Draining,
+        Phase::Superseded,
     ];
 
     pub fn name(self) -> &'static str {
@@ -44,23 +47,24 @@ impl Phase {
             Phase::CatchingUp => "catching-up",
             Phase::Serving => "serving",
             Phase::Draining => "draining",
+            Phase::Superseded => "superseded",
         }
     }
 
     /// Whether the data directory is open, and the member's threads run.
     pub fn has_member(self) -> bool {
-        !matches!(self, Phase::Starting | Phase::Joining | Phase::Repairing)
+        !matches!(self, Phase::Starting | Phase::Joining | Phase::Repairing | Phase::Superseded)
     }
 
     pub(super) fn leads_to(self, next: Phase) -> bool {
-        use Phase::{CatchingUp, Confirming, Draining, Joining, Repairing, Serving, Starting};
+        use Phase::{CatchingUp, Confirming, Draining, Joining, Repairing, Serving, Starting, Superseded};
         match self {
-            Starting => matches!(next, Joining | Repairing | Confirming | CatchingUp),
-            Joining | Repairing => next == Starting,
+            Starting => matches!(next, Joining | Repairing | Confirming | CatchingUp | Superseded),
+            Joining | Repairing | Superseded => next == Starting,
             Confirming => matches!(next, CatchingUp | Draining),
             CatchingUp => matches!(next, Serving | Draining),
             Serving => next == Draining,
-            Draining => matches!(next, Starting | Repairing),
+            Draining => matches!(next, Starting | Repairing | Superseded),
         }
     }
 }

@@ -4,6 +4,8 @@ use api::MemberId;
 use member::{Cluster, Member, Progress};
 
 use crate::bootstrap::ExistingCluster;
+use crate::decide::Claim;
+use crate::succession::Lineage;
 
 /// What a process says about itself at its peer URL. For etcd, the driver fills in what its other
 /// endpoints show.
@@ -23,6 +25,10 @@ pub struct Status {
     pub member: Option<MemberId>,
     /// Its cluster, if a member runs there.
     pub cluster: Option<ExistingCluster>,
+    /// The recoveries that have led to that member.
+    pub lineage: Option<Lineage>,
+    /// It has no member yet, and is about to replace its cluster.
+    pub claim: Option<Claim>,
     /// It completed a linearizable read before it read `cluster`.
     pub is_current: bool,
     pub is_quarantined: bool,
@@ -32,6 +38,13 @@ pub struct Status {
     pub is_verified: bool,
     /// 0 if unknown.
     pub database_bytes: u64,
+}
+
+impl Status {
+    pub(crate) fn is_only_voter(&self) -> bool {
+        let members = self.cluster.iter().flat_map(|cluster| &cluster.members);
+        self.member.is_some() && members.filter(|member| !member.is_learner).map(Member::id).eq(self.member)
+    }
 }
 
 /// Stands for a token in comparisons. A token is no secret: it only tells clusters apart.

@@ -12,8 +12,10 @@ use world::DynDisk;
 use super::{Damage, Event, Fingerprint, Local, Task};
 use crate::bootstrap::assessment::Overview;
 use crate::bootstrap::salvage::salvage;
-use crate::bootstrap::{self, Config, OpenError, Unconfirmed, repair};
+use crate::bootstrap::{self, Config, OpenError, Unconfirmed, force, repair};
+use crate::decide::Spent;
 use crate::repair::{Evidence, Quarantine, RepairFiles};
+use crate::succession::LineageFiles;
 
 /// A copy of another member's database, under a temporary name. Dropping it deletes the file.
 struct Copy {
@@ -100,7 +102,12 @@ impl Storage {
             is_disproved: false,
             since_last_repair: self.files.since_last_repair(unix_time),
             is_replacing: self.files.is_replacing(),
+            has_verdict: self.lineage_files().is_superseded().unwrap_or(true),
         }
+    }
+
+    fn lineage_files(&self) -> LineageFiles {
+        LineageFiles::new(&self.disk, &self.config.member_dir())
     }
 
     /// A start that fails leaves the temporary files of earlier processes, such as an interrupted copy.
@@ -188,6 +195,13 @@ impl Storage {
                     self.judged = Some(Fingerprint::default());
                 }
                 Event::Done(moved.map_err(|error| self.in_member_dir(error)))
+            }
+            Task::Spend(Spent::Force) => Event::Done(force::record_refused(&self.disk, &self.config).map_err(text)),
+            Task::Spend(Spent::Recovery) => {
+                Event::Done(self.lineage_files().record_refused().map_err(|error| self.in_member_dir(error)))
+            }
+            Task::EndVerdict => {
+                Event::Done(self.lineage_files().end_verdict().map_err(|error| self.in_member_dir(error)))
             }
             Task::DiscardUnconfirmed => {
                 let discarded = Unconfirmed::new(&self.disk, &self.config).discard_data();

@@ -75,6 +75,7 @@ fn running(names: &[&str], token: Option<&str>) -> Status {
         token: token.map(token_hash),
         cluster: Some(ExistingCluster {
             cluster_id: ClusterId(9),
+            birth: None,
             members: names.iter().zip(1..).map(member).collect(),
             is_restored: false,
         }),
@@ -101,6 +102,7 @@ const ROOMY: Local = Local {
     has_wal_room: true,
     since_last_repair: None,
     is_replacing: false,
+    has_verdict: false,
 };
 
 /// The first decision that is not another survey, if there is one soon.

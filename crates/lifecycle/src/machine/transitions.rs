@@ -9,9 +9,11 @@ use super::recheck::Recheck;
 use super::repair::Repair;
 use super::salvage::Fallback;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
-use crate::bootstrap::{Config, ExistingCluster, FirstContact, OpenError};
+use crate::bootstrap::{Config, ExistingCluster, FirstContact, Force, OpenError};
+use crate::decide::{Claim, Inquiry};
 use crate::join::STABLE_FOR;
 use crate::repair::{Evidence, Quarantine};
+use crate::succession::Verdict;
 
 /// How soon damage is noticed that the reader itself does not report.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,6 +36,13 @@ pub struct Settings {
 #[derive(Debug)]
 pub(super) enum Pending {
     Start,
+    Inquiry(Box<Inquiry>),
+    StopForSuccessor(Box<Verdict>),
+    Superseded {
+        verdict: Box<Verdict>,
+        is_recorded: bool,
+    },
+    EndVerdict,
     Contact(FirstContact),
     Confirm,
     Observe,
@@ -73,8 +82,9 @@ pub struct Lifecycle {
     pub(super) advice: Option<String>,
     /// In the last survey, another member of its cluster had completed a linearizable read.
     sees_quorum: bool,
-    /// Why the peers have refused to confirm this member.
-    refusal: Option<OpenError>,
+    /// Why the peers' responses keep this member from running.
+    pub(super) refusal: Option<OpenError>,
+    pub(super) claim: Option<Claim>,
     /// What has been tried since a member last ran. A second attempt would be a loop.
     has_reread: bool,
     has_tried_repair: bool,
@@ -106,6 +116,7 @@ impl Lifecycle {
             advice: None,
             sees_quorum: false,
             refusal: None,
+            claim: None,
             has_reread: false,
             has_tried_repair: false,
             has_joined: false,
@@ -137,6 +148,16 @@ impl Lifecycle {
         }
     }
 
+    /// See [`super::Status::claim`]. The driver must publish it before it carries out the next action.
+    pub fn claim(&self) -> Option<Claim> {
+        self.claim
+    }
+
+    /// The driver starts the member with this in place of its flag.
+    pub fn force(&self) -> Force {
+        self.config.force
+    }
+
     /// Whether the member must postpone its disk snapshots ([`member::Progress::snapshots`]).
     pub fn holds_snapshots(&self) -> bool {
         matches!(&self.pending, Pending::Repair(repair) if repair.has_donor())
@@ -146,7 +167,7 @@ impl Lifecycle {
         std::mem::take(&mut self.notes)
     }
 
-    /// The error of a member that has stopped with [`End::Failed`], because its ID has run before.
+    /// The error of a member that has stopped with [`End::Failed`], because of its peers' responses.
     pub fn take_refusal(&mut self) -> Option<OpenError> {
         self.refusal.take()
     }
@@ -166,6 +187,14 @@ impl Lifecycle {
             (Pending::Contact(contact), Event::Reported(reports)) => self.contacted(contact, &reports),
             (Pending::Confirm, Event::Done(Ok(()))) => self.observe(Duration::ZERO),
             (Pending::Start, Event::Empty) => self.begin_join(None),
+            (Pending::Start, Event::Undecided(standing)) => self.inquire(*standing),
+            (Pending::Inquiry(inquiry), Event::Surveyed(survey)) => self.inquired(inquiry, &survey),
+            (Pending::StopForSuccessor(verdict), Event::Done(_)) => self.await_undoing(*verdict, false, Duration::ZERO),
+            (Pending::Superseded { verdict, is_recorded }, Event::Surveyed(survey)) => {
+                self.review(*verdict, is_recorded, &survey)
+            }
+            // If the record stays, that start finds it, and the wait goes on.
+            (Pending::EndVerdict, Event::Done(_)) => self.start(Entry::Stored),
             (Pending::Start, Event::Corrupt(detail)) => self.found_corrupt(detail),
             (Pending::Start, Event::StartFailed(damage)) => self.start_failed(damage),
             (Pending::Observe, Event::Observed(seen)) => self.observed(seen),
@@ -306,7 +335,11 @@ impl Lifecycle {
     }
 
     fn started(&mut self, contact: Option<FirstContact>) -> Action {
-        self.config.force_new_cluster = false;
+        // A restart within this process is no further use of the flag.
+        if self.config.force != Force::No {
+            self.config.force = Force::Spent;
+        }
+        self.claim = None;
         self.forget_attempts();
         self.recorded = None;
         self.unstable_at = self.now;
@@ -354,7 +387,7 @@ impl Lifecycle {
     /// A member keeps its ID for as long as it has its WAL.
     fn start_failed(&mut self, damage: Option<Damage>) -> Action {
         let damage = match damage {
-            Some(damage) if !self.config.force_new_cluster => damage,
+            Some(damage) if !self.config.force.is_unspent() => damage,
             _ => return Action::Exit(End::Failed),
         };
         if damage.is_read_error && !std::mem::replace(&mut self.has_reread, true) {

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use world::{DynDisk, OpenMode};
 
 use super::{Evidence, Quarantine};
+use crate::bootstrap::Owner;
+use crate::files::{Content, Name, SideFile, VERSION};
 
-const VERSION: u32 = 1;
 const ASIDE: &str = "damaged";
-const MAX_RECORD_BYTES: u64 = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -23,6 +23,9 @@ struct Record {
     detail: String,
     distrusted: bool,
     unix_seconds: u64,
+    /// The cluster ID and the member ID of the data that it condemns, unless the WAL was unreadable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    condemned: Option<(u64, u64)>,
 }
 
 /// The files of one member that concern its repair.
@@ -42,9 +45,13 @@ impl RepairFiles {
         }
     }
 
+    fn file(&self, name: Name) -> SideFile {
+        SideFile::new(&self.disk, &self.member_dir, name)
+    }
+
     /// Exists while the member is quarantined.
     pub(crate) fn quarantine_path(&self) -> PathBuf {
-        self.member_dir.join("quarantine")
+        self.file(Name::Quarantine).path
     }
 
     /// Holds the files of the last repair.
@@ -53,22 +60,20 @@ impl RepairFiles {
     }
 
     fn repaired_path(&self) -> PathBuf {
-        self.aside_dir().join("repaired")
+        self.file(Name::Repaired).path
     }
 
-    /// `Some(None)` if the file exists, but is not a record of this version.
-    fn read(&self, path: &Path) -> io::Result<Option<Option<Record>>> {
-        if !self.disk.exists(path)? {
-            return Ok(None);
-        }
-        let file = self.disk.open(path, OpenMode::Read)?;
-        let mut bytes = vec![0; file.len()?.min(MAX_RECORD_BYTES) as usize];
-        file.read_exact_at(&mut bytes, 0)?;
-        Ok(Some(
-            serde_json::from_slice(&bytes)
-                .ok()
-                .filter(|record: &Record| record.version == VERSION),
-        ))
+    fn stored_ids(&self) -> Option<(u64, u64)> {
+        Owner::of_wal(&self.disk, &self.wal_dir).map(|owner| (owner.cluster.0, owner.member.0))
+    }
+
+    /// A record counts as missing once other data has replaced that which it condemns.
+    fn read_quarantine(&self) -> io::Result<Content<Record>> {
+        let is_replaced = |named| self.stored_ids().is_some_and(|stored| stored != named);
+        Ok(match self.file(Name::Quarantine).read::<Record>()? {
+            Content::Valid(record) if record.condemned.is_some_and(is_replaced) => Content::Missing,
+            content => content,
+        })
     }
 
     /// The recorded quarantine. An invalid record counts as one that only an operator can end.
@@ -90,9 +95,10 @@ impl RepairFiles {
             })
         };
         let invalid = || Quarantine::new(Evidence::Hash, "the quarantine file is invalid");
-        Ok(self
-            .read(&self.quarantine_path())?
-            .map(|record| record.and_then(parse).unwrap_or_else(invalid)))
+        Ok(match self.read_quarantine()? {
+            Content::Missing => None,
+            content => Some(content.valid().and_then(parse).unwrap_or_else(invalid)),
+        })
     }
 
     /// Durably adds a finding to the quarantine, and keeps the time at which that began. `now` is the time since the Unix
@@ -103,8 +109,8 @@ impl RepairFiles {
 
     fn quarantined_at(&self) -> io::Result<Option<Duration>> {
         Ok(self
-            .read(&self.quarantine_path())?
-            .flatten()
+            .read_quarantine()?
+            .valid()
             .map(|record| Duration::from_secs(record.unix_seconds)))
     }
 
@@ -121,13 +127,9 @@ impl RepairFiles {
             detail: quarantine.detail.clone(),
             distrusted: quarantine.is_distrusted,
             unix_seconds: at.as_secs(),
+            condemned: self.stored_ids(),
         };
-        let temporary = self.quarantine_path().with_extension("tmp");
-        let file = self.disk.open(&temporary, OpenMode::CreateIfMissing(0o600))?;
-        file.set_len(0)?;
-        file.write_at((serde_json::to_string(&record)? + "\n").as_bytes(), 0)?;
-        file.sync_data()?;
-        self.rename(&temporary, &self.quarantine_path())
+        self.file(Name::Quarantine).write(&record)
     }
 
     /// Ends the quarantine without a repair.
@@ -141,8 +143,10 @@ impl RepairFiles {
 
     /// The time of the last repair, since the Unix epoch. An invalid record counts as one of `now`.
     pub fn last_repair(&self, now: Duration) -> io::Result<Option<Duration>> {
-        let time = |record: Option<Record>| record.map_or(now, |record| Duration::from_secs(record.unix_seconds));
-        Ok(self.read(&self.repaired_path())?.map(time))
+        Ok(match self.file(Name::Repaired).read::<Record>()? {
+            Content::Missing => None,
+            content => Some(content.valid().map_or(now, |record| Duration::from_secs(record.unix_seconds))),
+        })
     }
 
     /// The time from the last repair to the recorded quarantine, or else to `found_at`. So a repeat stays one, however
@@ -155,23 +159,18 @@ impl RepairFiles {
         since().unwrap_or(Some(Duration::ZERO))
     }
 
-    fn replacing_path(&self) -> PathBuf {
-        self.member_dir.join("replacing")
-    }
-
     /// Whether this member has asked for its own replacement. Only then may it return once its cluster has removed it.
     pub(crate) fn is_replacing(&self) -> bool {
-        self.disk.exists(&self.replacing_path()).unwrap_or(false)
+        self.file(Name::Replacing).exists().unwrap_or(false)
     }
 
     pub(crate) fn mark_replacing(&self) -> io::Result<()> {
         self.create_dir(&self.member_dir)?;
-        self.disk.open(&self.replacing_path(), OpenMode::CreateIfMissing(0o600))?;
-        self.disk.sync_name(&self.replacing_path())
+        self.file(Name::Replacing).create()
     }
 
     pub(crate) fn unmark_replacing(&self) -> io::Result<()> {
-        self.remove_if_exists(&self.replacing_path())
+        self.file(Name::Replacing).remove()
     }
 
     fn unverified_path(&self) -> PathBuf {
@@ -274,7 +273,7 @@ impl RepairFiles {
     }
 
     pub(crate) fn finish_repair(&self) -> io::Result<()> {
-        self.rename(&self.quarantine_path(), &self.repaired_path())
+        self.file(Name::Quarantine).rename_to(&self.file(Name::Repaired))
     }
 
     /// Deletes the files of an earlier, completed repair. Its record goes last.

@@ -5,20 +5,25 @@
 //! verified that a fellow voter was recovered, and serves without it at that voter's own peer URL. A mistake could
 //! therefore stop a working cluster, so a successor refuses its first start while its predecessor has a leader.
 //!
-//! The driver asks each of [`Observer::suspects`] for its [`Status`] and its [`Lineage`] once per
-//! [`crate::removal::PROBE_INTERVAL`], and passes them to [`Observer::is_succeeded_by`]. It keeps asking, because the
+//! The driver asks each of [`Observer::suspects`] for its [`Status`] once per
+//! [`crate::removal::PROBE_INTERVAL`], and passes that to [`Observer::judge`]. It keeps asking, because the
 //! process at an address can change while its response to a connection stays the same.
 
 #[cfg(test)]
 mod tests;
+pub(crate) mod verdict;
 
-use api::{ClusterId, MemberId};
+use api::MemberId;
 use member::Member;
 
+use crate::bootstrap::{ExistingCluster, Owner};
 use crate::machine::Status;
 use crate::removal::{Address, Reception, RemovalDetector};
 
-pub use crate::bootstrap::lineage::{Lineage, LineageFiles, Predecessor, Rivals};
+pub(crate) use crate::bootstrap::lineage::Rivals;
+pub use crate::bootstrap::lineage::{Lineage, LineageFiles, Predecessor};
+pub use verdict::Verdict;
+pub(crate) use verdict::superseded_advice;
 
 /// A fellow voter's address, at which this member is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +35,7 @@ pub struct Suspect {
 /// A running member, which may belong to a predecessor.
 #[derive(Clone, Debug)]
 pub struct Observer<'o> {
-    pub cluster: ClusterId,
-    pub member: MemberId,
+    pub owner: Owner,
     pub members: Vec<Member>,
     pub lineage: Option<&'o Lineage>,
 }
@@ -47,15 +51,19 @@ impl Observer<'_> {
     fn is_fellow_voter(&self, (id, url): &Address) -> bool {
         let find = |id: MemberId| self.members.iter().find(|member| member.id() == id);
         let mut own = self.lineage.into_iter().flat_map(|lineage| &lineage.predecessors);
-        let is_replaying = find(self.member).is_none() || own.any(|it| it.has_abandoned(id.0));
+        let is_replaying = find(self.owner.member).is_none() || own.any(|it| it.has_abandoned(id.0));
         !is_replaying && find(*id).is_some_and(|fellow| !fellow.is_learner && fellow.peer_urls.contains(url))
     }
 
-    /// Whether this member must stop, given the responses of the process at a suspect's address.
-    pub fn is_succeeded_by(&self, suspect: &Suspect, status: &Status, lineage: Option<&Lineage>) -> bool {
-        let (Some(responder), Some(found)) = (status.member, &status.cluster) else {
-            return false;
-        };
+    /// The verdict, if this member must stop because of this response at a suspect's address.
+    pub fn judge(&self, suspect: &Suspect, status: &Status) -> Option<Verdict> {
+        let found = status.cluster.as_ref()?;
+        self.is_succeeded_by(suspect, status, found)
+            .then(|| Verdict::new(self.owner, &self.members, &suspect.address, found))
+    }
+
+    fn is_succeeded_by(&self, suspect: &Suspect, status: &Status, found: &ExistingCluster) -> bool {
+        let Some(responder) = status.member else { return false };
         let (voter, url) = &suspect.address;
         let listed = |id: MemberId| found.members.iter().find(|member| member.id() == id);
         let is_at_own_url = listed(responder).is_some_and(|member| member.peer_urls.contains(url));
@@ -63,24 +71,26 @@ impl Observer<'_> {
         // old hosts are powered on again.
         let voters: Vec<&Member> = found.members.iter().filter(|member| !member.is_learner).collect();
         let awaits_second_voter = voters.len() == 2 && voters.iter().any(|it| !it.is_started());
-        let serves_without_this = (status.is_current || awaits_second_voter) && listed(self.member).is_none();
+        let serves_without_this = (status.is_current || awaits_second_voter) && listed(self.owner.member).is_none();
         if !(self.is_fellow_voter(&suspect.address) && is_at_own_url && serves_without_this) {
             return false;
         }
-        let lineage = lineage.filter(|lineage| lineage.describes(found.cluster_id, responder));
+        let lineage = status
+            .lineage
+            .as_ref()
+            .filter(|lineage| lineage.describes(found.cluster_id, responder));
         let mut predecessors = lineage.into_iter().flat_map(|lineage| &lineage.predecessors);
         // The host may have been recovered from the data that it had before its member was replaced.
         let has_run = self.members.iter().any(|it| it.id() == *voter && it.is_started());
         let was_replaced = |id: u64| has_run && self.members.iter().all(|it| it.id != id);
-        if predecessors
-            .any(|it| (it.member == voter.0 || was_replaced(it.member)) && it.is(self.cluster, &self.members))
+        if predecessors.any(|it| (it.member == voter.0 || was_replaced(it.member)) && it.is(self.owner, &self.members))
         {
             return true;
         }
         // etcd and earlier releases record no lineage. Their forced member keeps both IDs, and has removed all others.
         // A restored or emptied one can have those IDs too, but knows of no removal. With two members, an ordinary
         // removal looks the same, so `crate::removal` decides; the remaining one is no quorum.
-        let has_kept_ids = (found.cluster_id, responder) == (self.cluster, *voter);
+        let has_kept_ids = (found.cluster_id, responder) == (self.owner.cluster, *voter);
         let has_dropped_all = self.members.iter().all(|it| it.id() == *voter || listed(it.id()).is_none());
         has_kept_ids && has_dropped_all && suspect.reception == Reception::Removed && self.members.len() > 2
     }

@@ -1,10 +1,7 @@
-use api::Term;
+use api::{Birth, ClusterId};
 use member::State;
-use world::Disk;
-use world::sim::SimDisk;
 
 use super::*;
-use crate::bootstrap::{Config, ExistingCluster, OpenError};
 
 const OLD: ClusterId = ClusterId(100);
 const NEW: ClusterId = ClusterId(200);
@@ -23,7 +20,7 @@ fn predecessor(cluster: ClusterId, own: u64, members: &[u64]) -> Predecessor {
         members: members.iter().map(|id| (*id, member(*id))).collect(),
         ..State::default()
     };
-    Predecessor::new(Some(cluster), MemberId(own), &state)
+    Predecessor::new(Some(cluster), Some(Birth(5)), MemberId(own), &state)
 }
 
 fn lineage() -> Lineage {
@@ -33,6 +30,7 @@ fn lineage() -> Lineage {
 /// What member 2 of three finds at the URL of member 1.
 struct Meeting {
     members: Vec<Member>,
+    birth: Option<Birth>,
     own_lineage: Option<Lineage>,
     reception: Reception,
     /// Its first member responds.
@@ -44,9 +42,11 @@ struct Meeting {
 fn recovered() -> Meeting {
     Meeting {
         members: [1, 2, 3].map(member).into(),
+        birth: None,
         own_lineage: None,
         reception: Reception::Unknown,
         found: ExistingCluster {
+            birth: None,
             cluster_id: NEW,
             members: vec![member(11)],
             is_restored: false,
@@ -71,8 +71,11 @@ impl Meeting {
     fn stops_if(mut self, change: impl FnOnce(&mut Meeting)) -> bool {
         change(&mut self);
         let observer = Observer {
-            cluster: OLD,
-            member: MemberId(2),
+            owner: Owner {
+                member: MemberId(2),
+                cluster: OLD,
+                birth: self.birth,
+            },
             members: self.members,
             lineage: self.own_lineage.as_ref(),
         };
@@ -81,19 +84,19 @@ impl Meeting {
         let status = Status {
             member: Some(self.found.members[0].id()),
             cluster: Some(self.found),
+            lineage: self.lineage,
             is_current: self.serves,
             ..Status::default()
         };
         let suspects = observer.suspects(&detector);
-        suspects
-            .iter()
-            .any(|it| observer.is_succeeded_by(it, &status, self.lineage.as_ref()))
+        suspects.iter().any(|it| observer.judge(it, &status).is_some())
     }
 }
 
 #[test]
 fn a_recovered_voter_stops_an_old_member() {
     assert!(recovered().stops_if(|_| {}));
+    assert!(recovered().stops_if(|it| it.birth = Some(Birth(5))));
     assert!(forced_etcd().stops_if(|_| {}));
     assert!(recovered().stops_if(|it| it.latest().cluster = None), "without a WAL");
     assert!(
@@ -131,6 +134,10 @@ fn nothing_but_a_recovered_voter_stops_an_old_member() {
         assert!(!meeting().stops_if(|it| it.own_lineage = Some(own)), "a forced member that replays");
     }
     assert!(!recovered().stops_if(|it| it.lineage = None), "a restore");
+    assert!(
+        !recovered().stops_if(|it| it.birth = Some(Birth(6))),
+        "a later cluster with the same IDs"
+    );
     assert!(!recovered().stops_if(|it| it.latest().member = 3), "a wrong address");
     assert!(!recovered().stops_if(|it| it.latest().cluster = Some(7)), "another cluster");
     assert!(
@@ -173,74 +180,35 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
         let members = predecessor(OLD, 2, &[1, 2, 3]).abandoned;
         let rivals = Rivals {
             cluster,
+            former: MemberId(2),
             successor: None,
             members,
         };
-        assert!(rivals.include(&forced_etcd().found, None));
-        assert!(rivals.include(&recovered().found, Some(&lineage())));
-        assert!(!rivals.include(&recovered().found, None));
+        assert!(rivals.include(&running(forced_etcd().found, None)));
+        assert!(rivals.include(&running(recovered().found, Some(lineage()))));
+        assert!(!rivals.include(&running(recovered().found, None)));
         let alone = Lineage::new(NEW, MemberId(11), predecessor(OLD, 1, &[1]), &[]);
         assert!(
-            rivals.include(&recovered().found, Some(&alone)),
+            rivals.include(&running(recovered().found, Some(alone))),
             "a survivor that knew no other member"
         );
         let twin = Rivals {
             successor: Some(MemberId(11)),
             ..rivals
         };
-        assert!(twin.include(&recovered().found, None), "a member that has joined the same result");
+        assert!(
+            twin.include(&running(recovered().found, None)),
+            "a member that has joined the same result"
+        );
     }
 }
 
-fn directory() -> (SimDisk, Config, LineageFiles) {
-    let (disk, config) = (SimDisk::new(), Config::single("m", "/data".into(), "", ""));
-    disk.create_dir_durably(&config.snap_dir(), 0o700).unwrap();
-    disk.install_file(&config.db_path(), b"data").unwrap();
-    let files = LineageFiles::new(&disk.dyn_disk(), &config.member_dir());
-    (disk, config, files)
-}
-
-#[test]
-fn only_the_first_start_of_a_successor_checks_its_rivals() {
-    let (disk, mut config, files) = directory();
-    files.record_recovered(&lineage()).unwrap();
-    assert!(disk.unsynced().is_empty());
-    assert_eq!(files.before_start(&config).unwrap().unwrap().members.len(), 2);
-    config.others_given_up = true;
-    assert_eq!(files.before_start(&config).unwrap(), None);
-    config.others_given_up = false;
-    files.mark_started().unwrap();
-    assert!(disk.unsynced().is_empty());
-    assert_eq!(files.before_start(&config).unwrap(), None);
-    assert_eq!(files.lineage().unwrap(), Some(lineage()));
-
-    let later = String::from_utf8(lineage().encode())
-        .unwrap()
-        .replace(r#""version":1"#, r#""version":2"#);
-    disk.install_file(&config.member_dir().join("predecessor.new"), later.as_bytes())
-        .unwrap();
-    assert!(matches!(files.before_start(&config), Err(OpenError::Refused(_))));
-}
-
-#[test]
-fn a_superseded_member_stays_down_until_it_is_forced_or_emptied() {
-    let (disk, mut config, files) = directory();
-    let successor = (MemberId(1), "url1".to_owned());
-    files.record_superseded(&successor, Term(1)).unwrap();
-    assert!(files.before_start(&config).is_ok());
-    files.record_superseded(&successor, Term(2)).unwrap();
-    assert!(matches!(files.before_start(&config), Err(OpenError::Removed(_))));
-
-    config.force_new_cluster = true;
-    assert!(files.before_start(&config).is_ok());
-    files.record_forced(OLD, predecessor(OLD, 2, &[1, 2, 3])).unwrap();
-    config.force_new_cluster = false;
-    assert!(files.before_start(&config).is_ok());
-
-    files.record_superseded(&successor, Term(2)).unwrap();
-    disk.remove_file(&config.db_path()).unwrap();
-    assert!(files.before_start(&config).is_ok());
-    assert_eq!(files.lineage().unwrap(), None);
+fn running(found: ExistingCluster, lineage: Option<Lineage>) -> Status {
+    Status {
+        cluster: Some(found),
+        lineage,
+        ..Status::default()
+    }
 }
 
 #[test]
@@ -255,8 +223,9 @@ fn data_from_before_a_replacement_stops_the_old_members_only_if_the_new_voter_ha
 fn a_sibling_from_before_its_replacement_is_a_rival() {
     let rivals = Rivals {
         cluster: Some(OLD),
+        former: MemberId(2),
         successor: None,
         members: predecessor(OLD, 2, &[21, 2, 3]).abandoned,
     };
-    assert!(rivals.include(&recovered().found, Some(&lineage())));
+    assert!(rivals.include(&running(recovered().found, Some(lineage()))));
 }

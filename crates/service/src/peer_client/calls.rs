@@ -29,6 +29,7 @@ pub(crate) const NOT_A_LEARNER: &str = "membership: can only promote a learner m
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCluster {
     pub id: ClusterId,
+    pub birth: Option<api::Birth>,
     /// Sorted by ID.
     pub members: Vec<Member>,
     /// See [`ExistingCluster::is_restored`].
@@ -39,6 +40,7 @@ impl From<RemoteCluster> for ExistingCluster {
     fn from(remote: RemoteCluster) -> ExistingCluster {
         ExistingCluster {
             cluster_id: remote.id,
+            birth: remote.birth,
             members: remote.members,
             is_restored: remote.is_restored,
         }
@@ -181,11 +183,8 @@ impl Peers {
         }
         let response = self.request(url, &call, timeout).await?;
         expect_ok(url, &response)?;
-        let id = response
-            .headers
-            .get(CLUSTER_ID)
-            .and_then(|id| id.to_str().ok())
-            .and_then(|id| u64::from_str_radix(id, 16).ok())
+        let number = |name| u64::from_str_radix(response.headers.get(name)?.to_str().ok()?, 16).ok();
+        let id = number(CLUSTER_ID)
             .ok_or_else(|| CallError::Answer(format!("{url}: no cluster id in the header of /members")))?;
         if let (Some((cluster, member)), Some(responder)) = (expected, response.headers.get(super::healing::RESPONDER))
             && cluster == ClusterId(id)
@@ -195,6 +194,7 @@ impl Peers {
         }
         Ok(RemoteCluster {
             id: ClusterId(id),
+            birth: number(peer::BIRTH_HEADER).map(api::Birth),
             is_restored: response.headers.contains_key(super::healing::RESTORED),
             members: members_from_json(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))?,
         })

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 use bytes::Bytes;
 use http::StatusCode;
-use lifecycle::{ExistingCluster, Lineage, Status};
+use lifecycle::{Claim, ExistingCluster, Lineage, Status};
 use net::Call;
 use prost::Message;
 
@@ -46,6 +46,20 @@ struct StatusMessage {
     is_verified: bool,
     #[prost(uint64, tag = "14")]
     database_bytes: u64,
+    #[prost(fixed64, optional, tag = "15")]
+    birth: Option<u64>,
+    #[prost(message, optional, tag = "16")]
+    claim: Option<ClaimMessage>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ClaimMessage {
+    #[prost(fixed64, tag = "1")]
+    member: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
 }
 
 /// `members` is the JSON of the members in `status.cluster`.
@@ -59,6 +73,17 @@ pub fn encode_status(status: Status, members: Bytes) -> Bytes {
         member: status.member.map(|id| id.0),
         cluster: status.cluster.as_ref().map(|cluster| cluster.cluster_id.0),
         members,
+        birth: status.cluster.as_ref().and_then(|cluster| cluster.birth).map(u64::from),
+        claim: status.claim.map(
+            |Claim {
+                 member,
+                 last: (term, index),
+             }| ClaimMessage {
+                member: member.0,
+                term,
+                index,
+            },
+        ),
         is_restored: status.cluster.is_some_and(|cluster| cluster.is_restored),
         is_current: status.is_current,
         is_quarantined: status.is_quarantined,
@@ -74,6 +99,7 @@ pub fn decode_status(body: Bytes) -> Option<Status> {
     let cluster = match message.cluster {
         Some(id) => Some(ExistingCluster {
             cluster_id: ClusterId(id),
+            birth: message.birth.map(Birth),
             members: members_from_json(&message.members).ok()?,
             is_restored: message.is_restored,
         }),
@@ -87,6 +113,11 @@ pub fn decode_status(body: Bytes) -> Option<Status> {
         empty_for: message.empty_for,
         member: message.member.map(MemberId),
         cluster,
+        lineage: None,
+        claim: message.claim.map(|claim| Claim {
+            member: MemberId(claim.member),
+            last: (claim.term, claim.index),
+        }),
         is_current: message.is_current,
         is_quarantined: message.is_quarantined,
         offers_copy: message.offers_copy,
@@ -100,14 +131,20 @@ impl Peers {
     pub(crate) async fn status(&self, url: &str, timeout: Duration) -> Option<Status> {
         let response = self.request(url, &Call::get(STATUS_PATH), timeout).await.ok()?;
         match response.status {
-            StatusCode::OK => decode_status(response.body),
+            StatusCode::OK => {
+                let mut status = decode_status(response.body)?;
+                if status.member.is_some() {
+                    status.lineage = self.lineage(url, timeout).await;
+                }
+                Some(status)
+            }
             StatusCode::NOT_FOUND => self.infer_status(url, timeout).await,
             _ => None,
         }
     }
 
     /// `None` unless a member responds that has recorded its recovery.
-    pub(crate) async fn lineage(&self, url: &str, timeout: Duration) -> Option<Lineage> {
+    async fn lineage(&self, url: &str, timeout: Duration) -> Option<Lineage> {
         let response = self.request(url, &Call::get(PREDECESSOR_PATH), timeout).await.ok()?;
         Lineage::decode(&response.body)
     }

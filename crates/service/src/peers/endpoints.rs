@@ -181,6 +181,9 @@ impl PeerEndpoints {
         if self.healing.as_ref().is_some_and(|healing| healing.is_restored) {
             response.headers_mut().insert(RESTORED, HeaderValue::from_static("true"));
         }
+        if let Some(Ok(birth)) = self.healing.as_ref().and_then(Healing::birth).map(|it| it.to_string().parse()) {
+            response.headers_mut().insert(peer::BIRTH_HEADER, birth);
+        }
         if names_responder && let Some(Ok(id)) = self.healing.as_ref().map(|it| it.member_id().to_string().parse()) {
             response.headers_mut().insert(RESPONDER, id);
         }

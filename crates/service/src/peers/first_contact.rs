@@ -81,6 +81,7 @@ impl Gate {
         {
             let reported = ExistingCluster {
                 cluster_id: self.local.cluster_id,
+                birth: self.local.birth,
                 members,
                 is_restored: is_restored != 0,
             };

@@ -139,9 +139,13 @@ impl Healing {
             member: Some(node.member_id),
             cluster: Some(ExistingCluster {
                 cluster_id: node.cluster_id,
+                birth: node.birth,
                 members,
                 is_restored: self.is_restored,
             }),
+            // It has a request of its own.
+            lineage: None,
+            claim: None,
             is_current,
             offers_copy: self.donates,
             is_verified: is_verified && !self.lacks_marker,
@@ -152,6 +156,10 @@ impl Healing {
 
     pub(crate) fn member_id(&self) -> MemberId {
         self.node.member_id
+    }
+
+    pub(crate) fn birth(&self) -> Option<api::Birth> {
+        self.node.birth
     }
 
     /// What `/members` shows while this member may ask for its promotion, or for a copy.

@@ -1,12 +1,11 @@
 //! Drives `lifecycle::succession` in a running member: asks the voters that reject it whether they were recovered.
 
-use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use api::{ClusterId, MemberId, Term};
+use api::{ClusterId, MemberId};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use lifecycle::{Address, Lineage, LineageFiles, Observer, Suspect};
+use lifecycle::{Lineage, LineageFiles, Observer, Owner, Suspect, Verdict};
 use telemetry::log::{self, error_field, field};
 
 use super::removal::{PROBE_TIMEOUT, REMOVED};
@@ -20,20 +19,12 @@ pub(crate) struct Succession {
     files: LineageFiles,
     /// `None` unless this member was recovered.
     pub lineage: Option<Lineage>,
-    /// The term in the WAL at startup, which the replicator may not have published yet.
-    first_term: Term,
-    is_superseded: AtomicBool,
+    verdict: OnceLock<Verdict>,
 }
 
 impl Succession {
     /// Call it once the data directory is open.
-    pub(crate) fn start(
-        files: LineageFiles,
-        cluster: ClusterId,
-        member: MemberId,
-        first_term: Term,
-    ) -> io::Result<Succession> {
-        files.mark_started()?;
+    pub(crate) fn start(files: LineageFiles, cluster: ClusterId, member: MemberId) -> Succession {
         let lineage = files.lineage().unwrap_or_else(|error| {
             let advice = "the members of that cluster may serve beside this one: keep them down";
             log::warn(
@@ -42,65 +33,64 @@ impl Succession {
             );
             None
         });
-        Ok(Succession {
+        Succession {
             files,
             lineage: lineage.filter(|lineage| lineage.describes(cluster, member)),
-            first_term,
-            is_superseded: false.into(),
-        })
+            verdict: OnceLock::new(),
+        }
     }
 
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.is_superseded.load(Ordering::Relaxed)
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        self.verdict.get().cloned()
     }
 
     pub(crate) fn observer(&self, local: &Local) -> Observer<'_> {
         Observer {
-            cluster: local.cluster_id,
-            member: local.member_id,
+            owner: Owner {
+                member: local.member_id,
+                cluster: local.cluster_id,
+                birth: local.birth,
+            },
             members: local.cluster.members(),
             lineage: self.lineage.as_ref(),
         }
     }
 
-    /// The address of the first suspect that proves to be a successor.
-    pub(crate) async fn find(&self, local: &Local, peers: &Peers, suspects: Vec<Suspect>) -> Option<Address> {
+    /// The verdict from the first suspect that proves to be a successor.
+    pub(crate) async fn find(&self, local: &Local, peers: &Peers, suspects: Vec<Suspect>) -> Option<Verdict> {
         let mut probes = FuturesUnordered::new();
         for suspect in suspects {
             probes.push(self.probe(local, peers, suspect));
         }
         loop {
-            if let Some(address) = probes.next().await? {
-                return Some(address);
+            if let Some(verdict) = probes.next().await? {
+                return Some(verdict);
             }
         }
     }
 
-    async fn probe(&self, local: &Local, peers: &Peers, suspect: Suspect) -> Option<Address> {
-        let url = &suspect.address.1;
-        let (status, lineage) = tokio::join!(peers.status(url, PROBE_TIMEOUT), peers.lineage(url, PROBE_TIMEOUT));
-        let is_successor = self.observer(local).is_succeeded_by(&suspect, &status?, lineage.as_ref());
-        is_successor.then_some(suspect.address)
+    async fn probe(&self, local: &Local, peers: &Peers, suspect: Suspect) -> Option<Verdict> {
+        let status = peers.status(&suspect.address.1, PROBE_TIMEOUT).await?;
+        self.observer(local).judge(&suspect, &status)
     }
 
     /// Logs and records why this member stops.
-    pub(crate) async fn yield_to(&self, local: &Local, successor: Address) {
-        self.is_superseded.store(true, Ordering::Relaxed);
+    pub(crate) async fn yield_to(&self, local: &Local, verdict: Verdict) {
+        self.verdict.get_or_init(|| verdict.clone());
         log::error(
             REMOVED,
             &[
                 field("local-member-id", local.member_id.to_string()),
-                field("removed-by", format!("{} at {}", successor.0, successor.1)),
+                field("removed-by", verdict.to_string()),
                 field(
                     "reason",
                     "that voter was recovered from this cluster, and serves without this member",
                 ),
-                field("advice", self.files.advice()),
             ],
         );
-        let (files, term) = (self.files.clone(), local.progress.term().max(self.first_term));
+        let files = self.files.clone();
         let recording = tokio::task::spawn_blocking(move || {
-            if let Err(error) = files.record_superseded(&successor, term) {
+            if let Err(error) = files.record_verdict(&verdict) {
                 let message = "failed to record that this member must stay down; disable its service";
                 log::error(message, &[error_field(&error)]);
             }

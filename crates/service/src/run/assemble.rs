@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use api::{MemberId, Term};
+use api::MemberId;
 use audit::Audit;
 use config::{Config, Feature, Prepared};
-use lifecycle::{Evidence, FirstContact, OpenError, Quarantine, RepairFiles, Unconfirmed};
+use lifecycle::{Evidence, FirstContact, LineageFiles, OpenError, Quarantine, RepairFiles, Unconfirmed};
 use member::{Cluster, Replicator};
 use telemetry::log::{self, field};
 use world::{DynDisk, OsClock};
 
 use super::RunError;
-use super::open::{Opened, succession_files, unix_time};
+use super::open::{Opened, unix_time};
 use crate::auth::AuthConfig;
 use crate::node::{Local, Node};
 use crate::peer_client::Peers;
@@ -59,8 +59,8 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     } = opened;
     let contact = opened.first_contact(unconfirmed.exists()?);
     let config = &prepared.config;
-    let term = Term(opened.start.hard_state.term());
-    let succession = Succession::start(succession_files(&disk, config), opened.cluster_id, opened.member_id, term)?;
+    let lineage_files = LineageFiles::new(&disk, &config.data_dir_path().join("member"));
+    let succession = Succession::start(lineage_files, opened.cluster_id, opened.member_id);
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, mut machines) = build_node(opened, config, clock, peers, &queues)?;

@@ -54,6 +54,8 @@ impl<'a> Driver<'a> {
         // A repair may need these addresses, although a member with a WAL ignores the flag.
         member_config.initial_cluster =
             open::pairs(&InitialCluster::parse(&config.initial_cluster).unwrap_or_default());
+        // If the disk fails here, it fails the start too.
+        member_config.force = member_config.remaining_force(&open::disk(config)).unwrap_or(member_config.force);
         let applicant = RandomState::new().hash_one(&config.name);
         let backup = if config.backup_to.is_empty() {
             None
@@ -110,7 +112,7 @@ impl<'a> Driver<'a> {
                 Action::Start(entry) => tokio::select! {
                     event = self.start(entry) => Ok(event?),
                     // A start can wait indefinitely: for discovery, or for another process's lock.
-                    () = &mut stop => Err(End::Requested),
+                    () = &mut stop => Err(self.lifecycle.interrupt(End::Requested)),
                 },
                 Action::Stop(end) => return self.stop(end).await.map(|()| Ended::Member),
                 Action::Exit(end) => return self.exit(end),
@@ -118,8 +120,7 @@ impl<'a> Driver<'a> {
             };
             action = match outcome {
                 Ok(event) => self.step(event),
-                Err(end) => {
-                    let action = self.lifecycle.interrupt(end);
+                Err(action) => {
                     self.publish();
                     action
                 }
@@ -140,23 +141,24 @@ impl<'a> Driver<'a> {
         publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
     }
 
-    /// Returns the action's result, or why it was abandoned.
+    /// Returns the action's result, or the action for which it was abandoned.
     async fn perform(
         &mut self,
         action: Action,
         mut stop: Pin<&mut impl Future<Output = ()>>,
         report: &mut impl FnMut(Stage),
-    ) -> Result<Result<Event, End>, RunError> {
+    ) -> Result<Result<Event, Action>, RunError> {
         let mut performing = pin!(self.process.perform(action));
         loop {
             let notice = tokio::select! {
                 event = &mut performing => return Ok(Ok(event?)),
-                () = &mut stop => return Ok(Err(End::Requested)),
+                () = &mut stop => return Ok(Err(self.lifecycle.interrupt(End::Requested))),
                 Some(notice) = async { self.notices.as_mut()?.recv().await } => notice,
             };
             match notice {
                 Notice::Ready => self.lifecycle.serve(),
-                Notice::Removed => return Ok(Err(End::Removed)),
+                Notice::Removed => return Ok(Err(self.lifecycle.interrupt(End::Removed))),
+                Notice::Superseded(verdict) => return Ok(Err(self.lifecycle.supersede(*verdict))),
             }
             publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
             if let Some(member) = &self.process.member {
@@ -187,9 +189,11 @@ impl<'a> Driver<'a> {
     async fn open_and_run(&mut self, entry: Entry) -> Result<Event, RunError> {
         let auth = InitialAuth::read(&self.process.prepared.config)
             .map_err(|reason| Refusal::Start(format!("--bootstrap-auth-dir: {reason}")))?;
-        let opened = match open::open(&self.process.prepared, &self.process.peers, entry).await {
+        let opened = match open::open(&self.process.prepared, &self.process.peers, entry, self.lifecycle.force()).await
+        {
             Ok(Ok(opened)) => opened,
             Ok(Err(event)) => return Ok(event),
+            Err(RunError::Open(OpenError::Undecided(standing))) => return Ok(Event::Undecided(standing)),
             Err(RunError::Open(error)) => {
                 let damage = self.process.storage.lock().diagnose(&error);
                 self.advice = damage.as_ref().map(|damage| damage.advice.clone());
@@ -219,6 +223,8 @@ impl<'a> Driver<'a> {
         }
         match (std::mem::take(&mut self.has_served), end) {
             (true, End::Removed) => member.drain_after_removal().await,
+            // Its cluster must serve no longer than necessary.
+            (true, End::Superseded) => member.node.proposer.fail_pending(),
             // Clients are still served during the transfer.
             (true, _) => member.node.leadership.retire().await,
             (false, _) => {}
@@ -229,7 +235,6 @@ impl<'a> Driver<'a> {
         }
         member.shut_down().await;
         self.process.prepared.member_initialized = true;
-        self.process.prepared.config.force_new_cluster = false;
         self.has_stopped_member = true;
         Ok(())
     }
@@ -270,7 +275,7 @@ fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<S
         }
     }
     let (phase, config) = (lifecycle.phase(), &process.prepared.config);
-    let mut heals = matches!(phase, Phase::Joining | Phase::Repairing);
+    let mut heals = matches!(phase, Phase::Joining | Phase::Repairing | Phase::Superseded);
     if let Some(RunningMember { node, .. }) = &process.member {
         node.progress.snapshots.hold(lifecycle.holds_snapshots());
         node.condition.set_phase(phase, lifecycle.reason());
@@ -291,6 +296,7 @@ fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<S
             reason: lifecycle.reason(),
             token: Some(token_hash(&config.initial_cluster_token)),
             empty_for: lifecycle.empty_for(),
+            claim: lifecycle.claim(),
             ..Status::default()
         },
         headers: HeaderMap::from_iter(header),

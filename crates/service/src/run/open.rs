@@ -1,12 +1,13 @@
 //! Startup, step 1: binds the sockets, finds the other members, and opens the data directory.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
 use config::{Config, Feature, InitialCluster, Prepared};
 use lifecycle::{
-    Entry, Event, ExistingCluster, Note, OpenError, Quarantine, RepairFiles, Unconfirmed, corruption_to_salvage,
+    Entry, Event, ExistingCluster, Force, Note, OpenError, Quarantine, RepairFiles, Unconfirmed, corruption_to_salvage,
 };
 use net::{ConnectionLimiter, Listener};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -17,7 +18,7 @@ use world::{Clock, DynDisk, OsClock, OsDisk};
 use super::RunError;
 use crate::background::corruption;
 use crate::peer_client::Peers;
-use crate::peers::{join, preflight};
+use crate::peers::join;
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -121,7 +122,12 @@ pub(crate) struct Opened {
 
 /// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
 /// corruption check if it is enabled. The inner error is a result after which the lifecycle must act first.
-pub(crate) async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Result<Opened, Event>, RunError> {
+pub(crate) async fn open(
+    prepared: &Prepared,
+    peers: &Peers,
+    entry: Entry,
+    force: Force,
+) -> Result<Result<Opened, Event>, RunError> {
     let prepared = config::discover(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
     let (clock, disk, peers) = (OsClock::default(), disk(config), peers.clone());
@@ -139,19 +145,12 @@ pub(crate) async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Re
         check_added_as_learner(config, cluster)?;
     }
     let mut member_config = member_config(&prepared, existing);
+    member_config.force = force;
     if prepared.member_initialized {
         check_writable(&member_config)?;
     }
-    let lineage = succession_files(&disk, config);
-    if let Some(rivals) = lineage.before_start(&member_config)? {
-        let checked = preflight::check_recovered(&peers, &rivals, &lineage, leader_timeout(config)).await;
-        if checked.is_err() {
-            lineage.record_refused().map_err(member_config.disk_error())?;
-        }
-        checked.map_err(RunError::Peers)?;
-    }
     match &entry {
-        Entry::Stored if surveys_peers && !config.force_new_cluster && lifecycle::is_empty(&disk, &member_config)? => {
+        Entry::Stored if surveys_peers && lifecycle::is_empty(&disk, &member_config)? => {
             return Ok(Err(Event::Empty));
         }
         Entry::Join(cluster) => {
@@ -162,7 +161,7 @@ pub(crate) async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Re
     }
     entry.clone().configure(&mut member_config);
     let had_record = lifecycle::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
-    let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
+    let member = open_directory(&disk, &prepared, &mut member_config, &clock).await?;
     log_notes(&member.notes);
     if let Some(detail) = lifecycle::rollback_warning(&disk, &member_config, &member)? {
         log::warn(
@@ -229,12 +228,12 @@ fn check_writable(config: &lifecycle::Config) -> Result<(), OpenError> {
 fn log_notes(notes: &[Note]) {
     for note in notes {
         match note {
-            Note::V2Keys(_) | Note::LogRepaired(_) => log::warn(&note.to_string(), &[]),
+            Note::V2Keys(_) | Note::LogRepaired(_) | Note::ForceSpent => log::warn(&note.to_string(), &[]),
             _ => log::info(&note.to_string(), &[]),
         }
         if let Note::ForcedNewCluster { .. } = note {
             log::warn(
-                "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
+                "this member is now a cluster of its own, and --force-new-cluster is spent. Never \
                  start the other members with their old data directories; move those aside. Then, one member at a \
                  time, add it again (etcdctl member add) and start it with an empty data directory and \
                  --initial-cluster-state=existing",
@@ -242,17 +241,6 @@ fn log_notes(notes: &[Note]) {
             );
         }
     }
-}
-
-/// With an absolute path, because an operator runs the commands that name these files in another directory.
-pub(crate) fn succession_files(disk: &DynDisk, config: &Config) -> lifecycle::LineageFiles {
-    let member_dir = config.data_dir_path().join("member");
-    lifecycle::LineageFiles::new(disk, &std::path::absolute(&member_dir).unwrap_or(member_dir))
-}
-
-/// Long enough for the other members to elect a new leader if they have just lost this one.
-fn leader_timeout(config: &Config) -> Duration {
-    Duration::from_secs(1) + 3 * config.election()
 }
 
 /// A shadow that was added without `--learner` would take part in the quorum.
@@ -274,7 +262,6 @@ async fn open_directory(
     prepared: &Prepared,
     config: &mut lifecycle::Config,
     clock: &OsClock,
-    peers: &Peers,
 ) -> Result<lifecycle::Opened, RunError> {
     const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
@@ -293,12 +280,6 @@ async fn open_directory(
                     );
                 }
                 tokio::time::sleep(LOCK_POLL_INTERVAL).await;
-            }
-            Err(OpenError::Others(cluster, others)) => {
-                let timeout = leader_timeout(&prepared.config);
-                let checked = preflight::check_others_have_no_leader(peers, cluster, &others, timeout).await;
-                checked.map_err(RunError::Peers)?;
-                config.others_given_up = true;
             }
             Err(error @ OpenError::NoInitialCluster) => {
                 config.initial_cluster = pairs(&prepared.configured_cluster()?);
@@ -344,8 +325,15 @@ pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluste
         join_existing: config.initial_cluster_state == "existing",
         existing,
         auto_join: config.auto_join,
-        force_new_cluster: config.force_new_cluster,
-        others_given_up: config.is_repeated("force-new-cluster"),
+        birth: api::Birth(RandomState::new().hash_one(&config.name)),
+        agreed_birth: None,
+        force: match (config.force_new_cluster, config.is_repeated("force-new-cluster")) {
+            (false, _) => Force::No,
+            (true, false) => Force::Once,
+            (true, true) => Force::Twice,
+        },
+        force_bumps_revision: config.feature_gates.is_enabled(Feature::ForceBumpsRevision),
+        decided: None,
         tick: config.heartbeat(),
         election_ticks: config.election_ticks() as u32,
         pre_vote: config.pre_vote,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use compat::url::Url;
 use config::{Config, Prepared};
 use crossbeam_channel::Sender;
-use lifecycle::{RepairFiles, Unconfirmed};
+use lifecycle::{RepairFiles, Unconfirmed, Verdict};
 use member::Body;
 use net::ConnectionLimiter;
 use telemetry::log::{self, field};
@@ -47,6 +47,7 @@ pub(crate) enum Notice {
     /// It has applied its published name and client URLs, and so all entries before them.
     Ready,
     Removed,
+    Superseded(Box<Verdict>),
 }
 
 /// A member whose threads run.
@@ -119,11 +120,8 @@ impl RunningMember {
             tokio::spawn(listening);
         }
         // Peer messages stay queued until this check passes: a copy of a member must not vote in its name.
-        // With `--force-new-cluster`, it has just left that member's cluster.
-        if !config.force_new_cluster {
-            let checked = preflight::check_no_duplicate(&node.peers, &node.cluster, incarnation).await;
-            checked.map_err(RunError::Peers)?;
-        }
+        let checked = preflight::check_no_duplicate(&node.peers, &node.cluster, incarnation).await;
+        checked.map_err(RunError::Peers)?;
         if let Some(local) = node.cluster.member(node.member_id) {
             let advertised: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
             preflight::warn_if_flags_differ(&local, &config.name, &advertised);
@@ -166,10 +164,14 @@ impl RunningMember {
     /// Call it once.
     pub(crate) fn notices(&self, auth: Option<InitialAuth>) -> mpsc::UnboundedReceiver<Notice> {
         let (sender, notices) = mpsc::unbounded_channel();
-        let (departure, removal) = (self.node.departure.clone(), sender.clone());
+        let (departure, succession, removal) = (self.node.departure.clone(), self.succession.clone(), sender.clone());
         tokio::spawn(async move {
             departure.removed().await;
-            let _ = removal.send(Notice::Removed);
+            let _ = removal.send(
+                succession
+                    .verdict()
+                    .map_or(Notice::Removed, |verdict| Notice::Superseded(verdict.into())),
+            );
         });
         let Node {
             local,
@@ -264,7 +266,7 @@ impl RunningMember {
         if let Some(exporting) = self.exporting.take() {
             let _ = tokio::time::timeout(TRACE_FLUSH_TIMEOUT, exporting).await;
         }
-        if self.succession.is_superseded() {
+        if self.succession.verdict().is_some() {
             log_last_revision(&self.node).await;
         }
         let name = self.prepared.config.name.clone();

@@ -38,6 +38,13 @@ pub(crate) struct Shown {
     pub headers: HeaderMap,
 }
 
+impl Shown {
+    /// Whether the start will take long, or depends on what the peers learn about this process.
+    fn is_waiting(&self) -> bool {
+        self.phase != Phase::Starting || self.status.claim.is_some()
+    }
+}
+
 /// The peer URLs of the members that have tried to open a Raft connection, each with the time of the last attempt.
 #[derive(Default)]
 struct Callers(Mutex<BTreeMap<String, Instant>>);
@@ -153,7 +160,7 @@ async fn listen(listener: Listener, port: Arc<Port>, clients: ConnectionLimiter,
     let grace = if port.kind == Kind::Peer { PEER_START_GRACE } else { START_GRACE };
     let mut shown = port.shown.clone();
     tokio::select! {
-        _ = tokio::time::timeout(grace, shown.wait_for(|shown| shown.phase != Phase::Starting)) => {}
+        _ = tokio::time::timeout(grace, shown.wait_for(|shown| shown.is_waiting())) => {}
         _ = stop.wait_for(|stop| *stop) => return,
     }
     let limiter = match port.kind {

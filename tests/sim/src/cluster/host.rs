@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lifecycle::{Config, ExistingCluster};
+use lifecycle::{Config, ExistingCluster, Force};
 use world::sim::{Fault, SimDisk};
 
 use super::Micros;
@@ -16,6 +16,9 @@ use super::rng::SimRng;
 
 /// The wall-clock time at the start of a run.
 const START_UNIX_MS: u64 = 1_700_000_000_000;
+
+/// More than there are hosts, so that no two starts have the same birth.
+const BIRTHS_PER_START: u64 = 100;
 
 const HOUR_MS: u64 = 3_600_000;
 /// Tests pin lower seeds, whose runs must not change.
@@ -94,6 +97,7 @@ impl Host {
             self.config.compaction_batch_limit = rng.pick(&[3, 20, 1_000]);
         }
         let number = self.incarnations;
+        self.config.birth.0 += BIRTHS_PER_START;
         self.incarnations += 1;
         self.resume(now);
         self.clock_origin = now;
@@ -112,7 +116,7 @@ impl Host {
         )?;
         self.incarnation = Some(incarnation);
         // `--force-new-cluster` is needed for one successful start only.
-        self.config.force_new_cluster = false;
+        self.config.force = Force::No;
         Ok(())
     }
 
@@ -242,7 +246,7 @@ impl Host {
     pub(crate) fn forget_join(&mut self, number: usize, options: &Options) {
         self.config.initial_cluster = config(number, options).initial_cluster;
         (self.config.join_existing, self.config.existing) = (false, None);
-        self.config.formation = 0;
+        (self.config.formation, self.config.agreed_birth) = (0, None);
     }
 
     /// Gives a stopped host a disk without pending faults.
@@ -294,6 +298,7 @@ fn config(number: usize, options: &Options) -> Config {
     let client_url = format!("http://10.0.0.{}:2379", number + 1);
     let mut config = Config::single(&name(number), PathBuf::from("/data"), &url(number), &client_url);
     config.initial_cluster = (0..options.members).map(|number| (name(number), url(number))).collect();
+    config.birth = api::Birth(number as u64);
     config.tick = Duration::from_micros(options.tick);
     config.election_ticks = options.election_ticks;
     config.pre_vote = options.pre_vote;

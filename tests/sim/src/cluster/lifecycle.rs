@@ -220,7 +220,7 @@ impl Cluster {
             }
         }
         match entry {
-            Entry::Stored | Entry::Unsalvaged => {}
+            Entry::Stored | Entry::Unsalvaged | Entry::Decided(_) => {}
             Entry::Form { .. } => self.reach("a member formed a cluster with --auto-join"),
             Entry::Join(_) => self.reach("a member that had lost its data joined under a new ID"),
         }
@@ -319,6 +319,7 @@ impl Cluster {
             member: running.map(|running| running.member),
             cluster: running.map(|running| ExistingCluster {
                 cluster_id: running.parts.cluster_id,
+                birth: running.parts.birth,
                 members: reported_members(&running.parts.cluster, &running.parts.progress),
                 is_restored: false,
             }),

@@ -149,10 +149,13 @@ impl Cluster {
                 let is_unstarted = |member: &Member| !member.is_started() && member.peer_urls.contains(&url);
                 match known {
                     Some((cluster_id, members)) if members.iter().any(is_unstarted) => {
+                        let mut running = self.hosts.iter().filter_map(|host| host.incarnation.as_ref());
+                        let birth = running.find_map(|running| running.parts.birth);
                         return self.join(
                             host,
                             ExistingCluster {
                                 cluster_id,
+                                birth,
                                 members,
                                 is_restored: false,
                             },

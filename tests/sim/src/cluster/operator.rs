@@ -64,8 +64,9 @@ impl Cluster {
             self.free_host(host, member);
         }
         self.trace.mark(self.now, survivor, "restarts with --force-new-cluster", [0; 4]);
-        self.hosts[survivor].config.force_new_cluster = true;
-        self.hosts[survivor].config.others_given_up = true;
+        // It has every acknowledged write, and the checks follow one sequence of revisions.
+        self.hosts[survivor].config.force_bumps_revision = false;
+        self.hosts[survivor].config.force = lifecycle::Force::Twice;
         self.invariants.forget_leaders();
         self.options.operations = Operations::ChangeMembers;
         self.schedule_restart(survivor);

@@ -39,6 +39,7 @@ fn joiner() -> (Config, ExistingCluster) {
     });
     let existing = ExistingCluster {
         cluster_id: bootstrapped.cluster_id,
+        birth: None,
         members,
         is_restored: false,
     };
@@ -121,6 +122,7 @@ fn bootstrap_survives_power_loss() {
 fn a_started_member_is_not_bootstrapped_again() {
     let mut config = config("m1");
     let running = |urls: &[&str]| ExistingCluster {
+        birth: None,
         is_restored: false,
         cluster_id: ClusterId(0xa0b6fc727d4ba0d6),
         members: vec![Member {
@@ -166,7 +168,7 @@ fn force_with_own_removal(commit: u64) -> (Result<Opened, OpenError>, [raftpb::E
     bootstrapped.wal.append(&batch).expect("writes");
     bootstrapped.wal.sync().expect("syncs");
     drop(bootstrapped);
-    (config.force_new_cluster, config.others_given_up) = (true, true);
+    config.force = lifecycle::Force::Twice;
     (open(&disk, &config), entries)
 }
 

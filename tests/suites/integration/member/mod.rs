@@ -3,6 +3,7 @@
 
 mod assessment;
 mod auth;
+mod births;
 mod crash;
 mod data_dirs;
 mod etcd_entries;

@@ -8,7 +8,7 @@ use api::pb::raftpb;
 use api::{MemberId, RaftIndex, Term};
 use backend::{Backend, Batch, Bucket, schema};
 use lifecycle::{Config, Note, OpenError, Opened};
-use member::{ApplyOutcome, Body, Committed, EntryKind, Member};
+use member::{Body, Committed, EntryKind, Member};
 use prost::Message;
 use serde_json::Value;
 
@@ -193,6 +193,17 @@ fn committed(opened: &Opened) -> Vec<Committed> {
     entries.map(to_committed).collect()
 }
 
+fn wal_entries(config: &Config) -> Vec<raftpb::Entry> {
+    let mut entries = Vec::new();
+    let mut collect = |found| {
+        if let wal::Found::Entry(entry) = found {
+            entries.push(entry);
+        }
+    };
+    wal::salvage(&disk(), &config.wal_dir(), &mut collect).expect("the WAL is readable");
+    entries
+}
+
 #[test]
 fn a_forced_cluster_matches_etcds_but_keeps_uncommitted_entries() {
     for version in versions("plain") {
@@ -204,10 +215,14 @@ fn a_forced_cluster_matches_etcds_but_keeps_uncommitted_entries() {
         let recorded = &expect["at_rest"][member];
         let commit = number(&recorded["wal"]["last_hard_state"]["commit"]);
         let mut config = config(set.join(member), member);
-        (config.force_new_cluster, config.others_given_up) = (true, true);
+        config.force = lifecycle::Force::Twice;
         let opened = open(&config).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(
-            opened.notes.contains(&Note::ForcedNewCluster { kept: 1, changed: 2 }),
+            opened.notes.contains(&Note::ForcedNewCluster {
+                kept: 1,
+                changed: 2,
+                bump: lifecycle::REVISION_BUMP
+            }),
             "{name}: {:?}",
             opened.notes
         );
@@ -216,31 +231,25 @@ fn a_forced_cluster_matches_etcds_but_keeps_uncommitted_entries() {
             // etcd drops the one entry that is not known to be committed, so its indexes are one lower.
             (entry.index.unwrap_or(0) - 1, entry.term.unwrap_or(0), change)
         };
-        let written: Vec<_> = opened
-            .start
-            .entries
+        let written: Vec<_> = wal_entries(&config)
             .iter()
             .filter(|entry| entry.index > Some(commit + 1))
             .map(read)
             .collect();
         assert_eq!(written, forced_by_etcd(version, commit), "{name}");
-        assert_eq!(opened.start.hard_state.commit, Some(commit + 3), "{name}");
+        assert_eq!(opened.start.hard_state.commit, Some(commit + 4), "{name}");
         assert_eq!(opened.members_at_commit, 1, "{name}");
 
         drop(opened);
 
         // Forcing again changes nothing. Without the flag, it remains a cluster of one.
         let again = open(&config).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert!(
-            again.notes.contains(&Note::ForcedNewCluster { kept: 0, changed: 0 }),
-            "{name}: {:?}",
-            again.notes
-        );
+        assert!(again.notes.contains(&Note::ForceSpent), "{name}: {:?}", again.notes);
         drop(again);
         let forced = Node::start(&disk(), &config, 1_900_000_000_000).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!((forced.parts.cluster.members().len(), forced.removed_self), (1, false), "{name}");
         forced.stop().expect("stops");
-        config.force_new_cluster = false;
+        config.force = lifecycle::Force::No;
         let mut node =
             Node::start(&disk(), &config, 2_000_000_000_000).unwrap_or_else(|error| panic!("{name}: {error}"));
         let put = api::pb::etcdserverpb::PutRequest {
@@ -258,13 +267,8 @@ fn a_learner_becomes_the_voter_of_its_own_forced_cluster() {
     let name = "3.7.1-set-learner";
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(unpack(name, dir.path()).join("m4"), "m4");
-    (config.force_new_cluster, config.others_given_up) = (true, true);
-    let mut opened = open(&config).expect("opens");
-    let mut outcome = ApplyOutcome::default();
-    opened
-        .applier
-        .apply(Duration::ZERO, &committed(&opened), &mut outcome)
-        .expect("applies");
+    config.force = lifecycle::Force::Twice;
+    let opened = open(&config).expect("opens");
     let members = opened.cluster.members();
     assert_eq!(
         members.iter().map(|m| (m.id(), m.is_learner)).collect::<Vec<_>>(),
@@ -272,7 +276,8 @@ fn a_learner_becomes_the_voter_of_its_own_forced_cluster() {
     );
     assert_eq!(opened.cluster.removed().len(), 3);
     // Its promotion comes first: there is no moment without a voter.
-    let kinds: Vec<Option<i32>> = outcome.conf_changes.iter().map(|change| change.changes[0].r#type).collect();
+    let kind = |entry: &raftpb::Entry| raftpb::ConfChange::decode(entry.data()).expect("a change").r#type;
+    let kinds: Vec<Option<i32>> = wal_entries(&config).last_chunk::<4>().expect("entries").iter().map(kind).collect();
     let (add, remove) = (
         raftpb::ConfChangeType::ConfChangeAddNode as i32,
         raftpb::ConfChangeType::ConfChangeRemoveNode as i32,
@@ -286,7 +291,7 @@ fn a_removed_member_cannot_force_a_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let member = expectation(name)["info"]["removed"].as_str().expect("a name").to_owned();
     let mut config = config(unpack(name, dir.path()).join(&member), &member);
-    (config.force_new_cluster, config.others_given_up) = (true, true);
+    config.force = lifecycle::Force::Twice;
     let Err(error) = open(&config) else { panic!("started") };
     assert!(error.to_string().contains("permanently removed"), "{error}");
 }

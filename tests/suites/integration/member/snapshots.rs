@@ -51,6 +51,7 @@ fn learner_config(leader: &Node) -> Config {
     config.join_existing = true;
     config.existing = Some(ExistingCluster {
         cluster_id: leader.parts.cluster_id,
+        birth: None,
         members: leader.parts.cluster.members(),
         is_restored: false,
     });

@@ -120,6 +120,24 @@ fn rejects_invalid_stream_requests() {
 }
 
 #[test]
+fn rejects_a_member_of_another_birth_unless_it_must_learn_of_its_removal() {
+    run(async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let member = Member::start_with(listener, 1, |config| config.birth = Some(api::Birth(0xa))).await;
+        let of_birth = |birth| TestClient::from_member(2, &member).with_header("quorate-birth", birth);
+        let (path, mismatch) = ("/raft/stream/message/2", expected(412, "cluster ID mismatch\n"));
+        assert_eq!(of_birth("b").get(path).await, mismatch);
+        assert_eq!(of_birth("b").post("/raft", Bytes::new()).await, mismatch);
+        assert_eq!(of_birth("b").post("/raft/snapshot", Bytes::new()).await, mismatch);
+        for birth in ["a", ""] {
+            assert_eq!(of_birth(birth).get(path).await, expected(404, "error sender not found\n"));
+        }
+        member.recorder.removed_ids.lock().insert(2);
+        assert_eq!(of_birth("b").get(path).await, expected(410, "removed member\n"));
+    });
+}
+
+#[test]
 fn rejects_invalid_pipeline_messages() {
     run(async {
         let member = Member::start(1).await;

@@ -193,6 +193,7 @@ pub(crate) fn config(id: u64, urls: Vec<String>) -> Config {
     Config {
         id: MemberId(id),
         cluster: CLUSTER,
+        birth: None,
         life: id + 100,
         urls,
         version: "3.7.1".to_owned(),

@@ -46,6 +46,7 @@ pub struct Base {
     pub last: EntryId,
     pub revision: i64,
     pub members: State,
+    pub origin: Option<backend::Origin>,
     /// Why it is not trusted: it differs from its checksums, or its member is quarantined.
     pub doubt: Option<String>,
     /// A member would start on it in quarantine.
@@ -63,6 +64,7 @@ impl Base {
             last: EntryId::default(),
             revision: 1,
             members: State::default(),
+            origin: None,
             doubt: None,
             has_corrupt_revision: false,
             is_outdated: false,
@@ -96,6 +98,7 @@ impl Base {
                 last,
                 revision,
                 members,
+                origin: backend.origin(),
                 doubt: backend.damage(),
                 has_corrupt_revision: backend.damage().is_some(),
                 is_outdated: false,

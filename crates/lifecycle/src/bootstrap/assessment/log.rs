@@ -11,7 +11,7 @@ use wal::{Found, WalError, salvage};
 use world::DynDisk;
 
 use crate::bootstrap::restore::FIRST_TERM;
-use crate::bootstrap::{apply_conf_changes, ids_of};
+use crate::bootstrap::{Owner, apply_conf_changes};
 
 /// The term and index of a Raft entry. Ordered by term and then by index, as Raft compares logs in an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ pub struct EntryId {
 }
 
 impl EntryId {
-    fn of(entry: &Entry) -> EntryId {
+    pub(super) fn of(entry: &Entry) -> EntryId {
         EntryId {
             term: entry.term(),
             index: entry.index(),
@@ -128,6 +128,8 @@ fn request_of(entry: &Entry) -> Option<Request> {
 pub struct Log {
     pub exists: bool,
     pub identity: Option<(ClusterId, MemberId)>,
+    /// That member with each birth that a segment names. There is one more after each force.
+    pub(super) owners: Vec<Owner>,
     /// In file order. Damage and a leader's snapshot each end a run.
     pub runs: Vec<Run>,
     /// The last entry, or a leader's snapshot that has replaced it.
@@ -176,11 +178,14 @@ impl Reader {
         match found {
             Found::Damage(place) => self.damage(place),
             Found::Metadata(metadata) => {
-                let identity = ids_of(&metadata).ok().map(|(member, cluster)| (cluster, member));
+                let owner = Owner::decode(&metadata).ok();
+                let identity = owner.map(|owner| (owner.cluster, owner.member));
                 self.log.identity = self.log.identity.or(identity);
                 let is_foreign = identity != self.log.identity;
                 if is_foreign {
                     self.damage("a segment of another member".to_owned());
+                } else {
+                    self.log.owners.extend(owner.filter(|owner| !self.log.owners.contains(owner)));
                 }
                 (self.is_foreign, self.follows_damage) = (is_foreign, false);
             }

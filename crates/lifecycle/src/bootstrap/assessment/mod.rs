@@ -12,6 +12,7 @@ mod advice;
 mod base;
 mod log;
 mod plan;
+pub(crate) mod standing;
 pub(super) mod start;
 
 use api::MemberId;
@@ -20,7 +21,7 @@ use wal::{snap, v2store};
 use world::DynDisk;
 
 use super::database::{self, Database};
-use super::{Config, OpenError, damage, force, lineage, v2, wal_scan};
+use super::{Config, OpenError, damage, force, lineage, owner, v2, wal_scan};
 use crate::repair::Evidence;
 
 pub use advice::{accept_command, shell_word, unused_path};
@@ -135,6 +136,11 @@ impl Assessment {
         let overview = Overview::read(disk, config)?;
         let mut database = Base::read(disk, config, Source::Stored)?;
         if let Ok(stored) = &database {
+            // A recovery may use a database from before a force, as far as the WAL continues it.
+            let owners = &overview.log.owners;
+            if !owners.is_empty() && owners.iter().all(|owner| owner.disowns(stored.origin)) {
+                return owner::refuse_mixture(config);
+            }
             start::check_same_cluster(config, &overview.log, &stored.members)?;
         }
         let mut substitutes = Vec::new();

@@ -7,8 +7,9 @@ use world::DynDisk;
 use super::base::{PREDATES_RESTORE, predates_restore};
 use super::log::Log;
 use crate::bootstrap::database::{Database, exists, is_nonempty};
+use crate::bootstrap::owner::refuse_mixture;
 use crate::bootstrap::wal_scan::{WalScan, named_snapshot};
-use crate::bootstrap::{Config, OpenError, Opened, create, ids_of, lost, refuse, replay, second_wal};
+use crate::bootstrap::{Config, OpenError, Opened, Owner, create, lost, replay, second_wal};
 use crate::repair::Evidence;
 
 /// The database that the WAL continues.
@@ -42,6 +43,11 @@ pub(in crate::bootstrap) fn examine(
         true => WalScan::inspect(disk, config)?,
         false => WalScan::read(disk, config, file.options.settled)?,
     };
+    // This too comes before any finding of damage.
+    let origin = stored.as_ref().and_then(|stored| stored.backend.origin());
+    if Owner::decode(scan.scanned.content()?.metadata)?.disowns(origin) {
+        return refuse_mixture(config);
+    }
     let index = scan.snapshot.index();
     if applied < index {
         check_wal(disk, config, &scan, Some(&open_received(file, applied, index)?))?;
@@ -51,7 +57,7 @@ pub(in crate::bootstrap) fn examine(
     let wal_end = scan.scanned.content()?.entries.last().map_or(index, |entry| entry.index());
     if let Some(stored) = &stored
         && stored.backend.lacks_checksums()
-        && !config.force_new_cluster
+        && !config.force.is_unspent()
         && predates_restore(disk, config, stored, wal_end)
     {
         return Err(backend::BackendError::Damaged(PREDATES_RESTORE.to_owned()).into());
@@ -131,7 +137,7 @@ fn open_received(file: &DatabaseFile, applied: u64, index: u64) -> Result<Databa
 /// Fails if the WAL has lost entries, or cannot be replayed.
 fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&Database>) -> Result<(), OpenError> {
     let log = scan.scanned.content()?;
-    let (member, _) = ids_of(log.metadata)?;
+    let member = Owner::decode(log.metadata)?.member;
     let applied = database.map_or(0, |database| database.backend.consistent_index().0);
     let last = log.entries.last().map_or(scan.snapshot.index(), |entry| entry.index());
     let require = |index: u64, proof: String| {
@@ -159,8 +165,8 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
         )?;
     }
     let members = database.map_or_else(State::default, |database| database.state.clone());
-    // A member that joins is not in its database at first. A forced one may adopt any database, as in etcd.
-    if applied > 0 && !members.members.contains_key(&member.0) && !config.force_new_cluster {
+    // A member that joins is not in its database at first. A forced one may adopt any unlabelled one, as in etcd.
+    if applied > 0 && !members.members.contains_key(&member.0) && !config.force.is_unspent() {
         check_same_cluster(config, &Log::read(disk, &config.wal_dir())?, &members)?;
     }
     let members = replay::check(config, log, applied, members, member)?;
@@ -174,19 +180,14 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
     Ok(())
 }
 
-/// A database holds no cluster ID, so only its members show that it belongs to another cluster than the WAL.
+/// Without a label, only its members show that a database belongs to another cluster than the WAL.
 pub(super) fn check_same_cluster(config: &Config, log: &Log, stored: &State) -> Result<(), OpenError> {
     let mut named = log.named.keys().copied().chain(log.identity.map(|(_, own)| own.0));
     let has_common_member = named.any(|id| stored.members.contains_key(&id) || stored.removed.contains(&id));
     if has_common_member || log.named.is_empty() || stored.members.is_empty() {
         return Ok(());
     }
-    refuse(format!(
-        "{} and the WAL in {} belong to different clusters. Move the one that you do not want away, and put the other's \
-         counterpart back if it still exists",
-        config.db_path().display(),
-        config.wal_dir().display()
-    ))
+    refuse_mixture(config)
 }
 
 /// A warning if a `.snap` file shows that this member once had later entries. That is no reason to refuse: an operator

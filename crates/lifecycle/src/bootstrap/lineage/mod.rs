@@ -3,15 +3,16 @@
 
 mod files;
 
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 use member::{Member, State};
 use serde::{Deserialize, Serialize};
 
-use super::ExistingCluster;
+use super::Owner;
+use crate::files::VERSION;
+use crate::machine::Status;
 
 pub use files::LineageFiles;
 
-const VERSION: u32 = 1;
 const MAX_PREDECESSORS: usize = 16;
 
 /// A member that a recovery has left out.
@@ -35,18 +36,21 @@ impl From<&Member> for Abandoned {
 /// A cluster from which a member was recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// `None` if no WAL survived, because a database does not hold this ID.
+    /// `None` if no WAL survived.
     pub cluster: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub birth: Option<u64>,
     /// The recovered member's ID in that cluster.
     pub member: u64,
     pub abandoned: Vec<Abandoned>,
 }
 
 impl Predecessor {
-    pub fn new(cluster: Option<ClusterId>, member: MemberId, state: &State) -> Predecessor {
+    pub fn new(cluster: Option<ClusterId>, birth: Option<Birth>, member: MemberId, state: &State) -> Predecessor {
         let others = state.members.values().filter(|other| other.id() != member);
         Predecessor {
             cluster: cluster.map(|id| id.0),
+            birth: birth.map(u64::from),
             member: member.0,
             abandoned: others.map(Abandoned::from).collect(),
         }
@@ -57,8 +61,10 @@ impl Predecessor {
     }
 
     /// A forced cluster keeps its predecessor's ID, so only the members tell the two apart.
-    pub(crate) fn is(&self, cluster: ClusterId, members: &[Member]) -> bool {
-        self.cluster.is_none_or(|id| id == cluster.0) && members.iter().any(|member| self.has_abandoned(member.id))
+    pub(crate) fn is(&self, owner: Owner, members: &[Member]) -> bool {
+        self.cluster.is_none_or(|id| id == owner.cluster.0)
+            && !Birth::differ(self.birth.map(Birth), owner.birth)
+            && members.iter().any(|member| self.has_abandoned(member.id))
     }
 }
 
@@ -110,34 +116,39 @@ impl Lineage {
 
 /// The members that must have no leader when a successor first starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rivals {
+pub(crate) struct Rivals {
     pub cluster: Option<ClusterId>,
+    /// The successor's ID among them.
+    pub former: MemberId,
     /// The recovered member's new ID. An earlier recovery from the same data has given it the same one.
     pub successor: Option<MemberId>,
     pub members: Vec<Abandoned>,
 }
 
 impl Rivals {
-    /// For [`crate::bootstrap::OpenError::Others`].
-    pub fn of_forced(cluster: ClusterId, others: &[Member]) -> Rivals {
+    pub(crate) fn of_forced(owner: Owner, others: &[Member]) -> Rivals {
         Rivals {
-            cluster: Some(cluster),
+            cluster: Some(owner.cluster),
+            former: owner.member,
             successor: None,
             members: others.iter().map(Abandoned::from).collect(),
         }
     }
 
-    /// Whether the cluster at one of their URLs is the predecessor, or was recovered from it too.
-    pub fn include(&self, found: &ExistingCluster, lineage: Option<&Lineage>) -> bool {
-        let is_rival = |id: u64| self.members.iter().any(|member| member.id == id);
-        let is_predecessor = match self.cluster {
-            Some(id) => found.cluster_id == id,
-            None => found.members.iter().any(|member| is_rival(member.id)),
-        };
+    pub(crate) fn has(&self, id: MemberId) -> bool {
+        self.members.iter().any(|member| member.id == id.0)
+    }
+
+    /// Whether the member at one of their URLs belongs to the predecessor, or to another cluster that has replaced it.
+    pub(crate) fn include(&self, status: &Status) -> bool {
+        let Some(found) = &status.cluster else { return false };
+        // A restore keeps the members' IDs.
+        let has_rival = found.members.iter().any(|member| self.has(member.id()));
         // The sibling's own ID is unknown here if it was recovered from before its replacement.
+        let is_rival = |id: u64| self.has(MemberId(id));
         let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
-        let is_sibling = lineage.is_some_and(|lineage| lineage.predecessors.iter().any(is_shared));
+        let is_sibling = status.lineage.iter().any(|lineage| lineage.predecessors.iter().any(is_shared));
         let is_twin = found.members.iter().any(|member| Some(member.id()) == self.successor);
-        is_predecessor || is_sibling || is_twin
+        Some(found.cluster_id) == self.cluster || has_rival || is_sibling || is_twin
     }
 }

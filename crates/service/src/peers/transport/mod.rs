@@ -65,6 +65,7 @@ impl PeerTransport {
         let peer_config = peer::Config {
             id: node.member_id,
             cluster: node.cluster_id,
+            birth: node.birth,
             life: incarnation,
             urls: config.initial_advertise_peer_urls.iter().map(url::Url::to_string).collect(),
             version: api::SERVER_VERSION.to_owned(),

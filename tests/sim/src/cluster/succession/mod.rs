@@ -3,7 +3,7 @@
 //! The other runs check one history, and here two exist. So these have their own event loop, and their own invariants:
 //! - An old member stops soon after it reaches a recovered voter that serves, and never restarts automatically.
 //! - No other member stops, and nothing else stops an old member.
-//! - A successor refuses its first start exactly if it reaches an old member that serves.
+//! - A successor refuses its first start exactly if it reaches an old member that serves. A retry does not change that.
 //! - Neither cluster loses a write, and the old one serves again once the operator has undone the recovery.
 //!
 //! The checks know only what the operator did, and which members complete reads and writes.
@@ -246,7 +246,7 @@ impl Scenario {
     /// Makes a cluster of a stopped member, and starts it. The operator overrides a refusal.
     fn recover(&mut self, host: usize, method: Method) -> Result<(), String> {
         match method {
-            Method::Force | Method::ForceWithEtcd => self.site.hosts[host].config.force_new_cluster = true,
+            Method::Force | Method::ForceWithEtcd => self.site.hosts[host].config.force = lifecycle::Force::Once,
             _ => self.run_etcdutl(host, method)?,
         }
         let own_url = &self.site.hosts[host].config.peer_urls[0];
@@ -259,14 +259,28 @@ impl Scenario {
         }
         if must_refuse {
             self.reached.insert("a first start was refused, and overridden");
-            let config = &mut self.site.hosts[host].config;
-            (config.force_new_cluster, config.others_given_up) = (true, true);
+            self.retry_in_an_outage(host, method)?;
+            self.site.hosts[host].config.force = lifecycle::Force::Twice;
             self.supervise(&[host])?;
         }
         if method == Method::ForceWithEtcd {
             self.remove_side_file(host, "predecessor")?;
         }
         self.until("the new cluster serves", |site| site.serves(host))
+    }
+
+    /// A supervisor repeats a refused start, when the old cluster cannot be seen.
+    fn retry_in_an_outage(&mut self, host: usize, method: Method) -> Result<(), String> {
+        let routes = std::mem::replace(&mut self.site.routes, vec![host; self.rounds_beside.len()]);
+        let start = self.site.start(host)?;
+        let members = self.site.cluster(host).map_or(0, |cluster| cluster.members.len());
+        self.site.routes = routes;
+        self.site.power_cut(host);
+        match (method, start) {
+            (Method::Force | Method::ForceWithEtcd, Start::Running) if members != 1 => Ok(()),
+            (Method::Recover | Method::RecoverWithoutWal, Start::Refused) => Ok(()),
+            _ => Err(format!("the retry of a refused start is {start:?}, with {members} members")),
+        }
     }
 
     fn run_etcdutl(&mut self, host: usize, method: Method) -> Result<(), String> {

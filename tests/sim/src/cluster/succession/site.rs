@@ -1,14 +1,18 @@
 //! Hosts whose members can belong to different clusters, with the same IDs or not. Messages go to addresses.
 
+use std::time::Duration;
+
+use api::MemberId;
 use api::pb::raftpb;
-use api::{MemberId, Term};
 use lifecycle::{
-    Address, ExistingCluster, Lineage, LineageFiles, Observer, OpenError, ProbeKind, ProbeResult, Reception,
-    RemovalStep, Rivals, Status,
+    Address, Decision, Entry, Event as Outcome, ExistingCluster, Inquiry, Lineage, LineageFiles, Observer, OpenError,
+    Owner, ProbeKind, ProbeResult, Reception, RemovalStep, Response, Status, Storage, Task,
 };
 use member::Input;
+use world::uncounted;
 
 use crate::checkers::{Action, Key, Value};
+use crate::cluster::disks::copy;
 use crate::cluster::events::{Event, EventQueue};
 use crate::cluster::host::{Host, peer_url};
 use crate::cluster::incarnation::{Actor, Incarnation, Output, Stop};
@@ -70,6 +74,7 @@ impl Site {
     pub(crate) fn cluster(&self, host: usize) -> Option<ExistingCluster> {
         self.member(host).map(|running| ExistingCluster {
             cluster_id: running.parts.cluster_id,
+            birth: running.parts.birth,
             members: running.parts.cluster.members(),
             is_restored: running.parts.is_restored(),
         })
@@ -104,7 +109,7 @@ impl Site {
             Reception::Unknown
         } else if receiver.parts.cluster.is_removed(sender.member) {
             Reception::Removed
-        } else if receiver.member != expected {
+        } else if receiver.member != expected || api::Birth::differ(sender.parts.birth, receiver.parts.birth) {
             Reception::Unknown
         } else {
             Reception::Accepted
@@ -118,26 +123,62 @@ impl Site {
         (self.reception(from, to, id)? == Reception::Accepted).then_some(to)
     }
 
+    fn status(&self, host: usize) -> Status {
+        Status {
+            member: self.member(host).map(|running| running.member),
+            cluster: self.cluster(host),
+            lineage: self.lineage(host),
+            is_current: self.serves(host),
+            ..Status::default()
+        }
+    }
+
+    /// Runs the server's decision. Time stands still for the other hosts meanwhile.
+    fn decide(&mut self, host: usize) -> Result<Start, String> {
+        let (disk, config) = (&self.hosts[host].disk, &self.hosts[host].config);
+        let trial = uncounted(|| lifecycle::open(&copy(disk).dyn_disk(), config, Duration::ZERO, 0));
+        let Err(OpenError::Undecided(standing)) = trial else {
+            return Ok(Start::Running);
+        };
+        let (mut inquiry, mut decision) = Inquiry::begin(config, *standing, Duration::ZERO);
+        for round in 1..100 {
+            match decision {
+                Decision::Start(course) => {
+                    Entry::Decided(inquiry.conclude(course)).configure(&mut self.hosts[host].config);
+                    return Ok(Start::Running);
+                }
+                Decision::Survey { urls, .. } => {
+                    let respond = |url: String| {
+                        Some(Response {
+                            status: self.status(self.dial(host, &url)?),
+                            url,
+                        })
+                    };
+                    let responses: Vec<Response> = urls.into_iter().filter_map(respond).collect();
+                    decision = inquiry.hear(config, round * Duration::from_micros(ROUND), &responses);
+                }
+                Decision::Superseded(_) => return Ok(Start::Superseded),
+                Decision::Refuse { spent, .. } => {
+                    let mut storage = Storage::new(&disk.dyn_disk(), config);
+                    return match spent.map(|spent| storage.run(Task::Spend(spent), Duration::ZERO)) {
+                        Some(Outcome::Done(Err(error))) => Err(error),
+                        _ => Ok(Start::Refused),
+                    };
+                }
+            }
+        }
+        Err(format!("m{host} never decides"))
+    }
+
     /// Starts a process, with the server's checks.
     pub(crate) fn start(&mut self, host: usize) -> Result<Start, String> {
-        let (disk, config) = (self.hosts[host].disk.dyn_disk(), &self.hosts[host].config);
-        let mut rivals = match self.files(host).before_start(config) {
-            Err(OpenError::Removed(_)) => return Ok(Start::Superseded),
-            checked => checked.map_err(|error| error.to_string())?,
-        };
-        if config.force_new_cluster
-            && let Err(OpenError::Others(cluster, others)) = lifecycle::open(&disk, config, Default::default(), 0)
-        {
-            rivals = Some(Rivals::of_forced(cluster, &others));
+        let start = self.decide(host)?;
+        if start != Start::Running {
+            return Ok(start);
         }
-        if rivals.is_some_and(|rivals| self.has_leader(host, &rivals)) {
-            return Ok(Start::Refused);
-        }
-        self.hosts[host].config.others_given_up = true;
         let started = self.hosts[host].start(self.now, &self.options, &mut self.rng);
         started.map_err(|stop| format!("m{host} does not start: {}", stop.0))?;
-        self.hosts[host].config.others_given_up = false;
-        self.files(host).mark_started().map_err(|error| error.to_string())?;
+        self.hosts[host].config.decided = None;
         self.read_at[host] = None;
         self.queue.push(self.now + 1, Event::Tick(host, self.hosts[host].incarnations - 1));
         let is_forced = self.lineage(host).is_some_and(|lineage| lineage.is_forced());
@@ -149,15 +190,6 @@ impl Site {
             Ok(())
         })?;
         Ok(Start::Running)
-    }
-
-    fn has_leader(&self, host: usize, rivals: &Rivals) -> bool {
-        let peers = rivals.members.iter().filter_map(|rival| self.dial(host, &rival.peer_urls[0]));
-        let mut serving = peers.filter(|peer| self.serves(*peer));
-        serving.any(|peer| {
-            self.cluster(peer)
-                .is_some_and(|found| rivals.include(&found, self.lineage(peer).as_ref()))
-        })
     }
 
     /// Runs for one [`ROUND`], and returns the hosts whose members have stopped themselves.
@@ -200,16 +232,19 @@ impl Site {
     /// Runs both of a member's reasons to stop: a successor, and its removal. `None` if no member runs.
     fn must_stop(&mut self, host: usize) -> Option<bool> {
         let (running, lineage) = (self.member(host)?, self.lineage(host));
-        let (now, (term, leader)) = (running.now, running.leader());
+        let (now, (_, leader)) = (running.now, running.leader());
         let had_leader = running.parts.progress.leader_seen_at().is_some();
         let observer = Observer {
-            cluster: running.parts.cluster_id,
-            member: running.member,
+            owner: Owner {
+                member: running.member,
+                cluster: running.parts.cluster_id,
+                birth: running.parts.birth,
+            },
             members: running.parts.cluster.members(),
             lineage: lineage.as_ref(),
         };
         let mut detector = std::mem::take(&mut self.hosts[host].incarnation.as_mut()?.detector);
-        for peer in observer.members.iter().filter(|peer| peer.id() != observer.member) {
+        for peer in observer.members.iter().filter(|peer| peer.id() != observer.owner.member) {
             let url = &peer.peer_urls[0];
             if let Some(reception) = self.dial(host, url).and_then(|to| self.reception(host, to, peer.id())) {
                 detector.observe((peer.id(), url.clone()), reception, had_leader);
@@ -219,16 +254,8 @@ impl Site {
             let Some(peer) = self.dial(host, &suspect.address.1) else {
                 continue;
             };
-            let status = Status {
-                member: self.member(peer).map(|running| running.member),
-                cluster: self.cluster(peer),
-                is_current: self.serves(peer),
-                ..Status::default()
-            };
-            if observer.is_succeeded_by(&suspect, &status, self.lineage(peer).as_ref()) {
-                self.files(host)
-                    .record_superseded(&suspect.address, Term(term))
-                    .expect("the disk works");
+            if let Some(verdict) = observer.judge(&suspect, &self.status(peer)) {
+                self.files(host).record_verdict(&verdict).expect("the disk works");
                 return Some(true);
             }
         }

@@ -1,0 +1,97 @@
+//! Whose files these are: the IDs and the birth in a WAL, and whether a database has the same
+//! (`docs/internals/data-directory.md#births`).
+
+use std::path::Path;
+
+use api::{Birth, ClusterId, MemberId};
+use backend::{Backend, Origin};
+use prost::Message;
+use world::DynDisk;
+
+use super::{Config, OpenError, lost, refuse};
+use crate::repair::Evidence;
+
+/// etcd's WAL metadata, with a field that etcd skips.
+#[derive(Clone, PartialEq, Message)]
+struct Metadata {
+    #[prost(uint64, optional, tag = "1")]
+    member: Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    cluster: Option<u64>,
+    #[prost(fixed64, optional, tag = "101")]
+    birth: Option<u64>,
+}
+
+/// The member that a WAL belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    pub member: MemberId,
+    pub cluster: ClusterId,
+    pub birth: Option<Birth>,
+}
+
+impl Owner {
+    pub(crate) fn decode(metadata: &[u8]) -> Result<Owner, OpenError> {
+        match Metadata::decode(metadata) {
+            Ok(metadata) => Ok(Owner {
+                member: MemberId(metadata.member()),
+                cluster: ClusterId(metadata.cluster()),
+                birth: metadata.birth.map(Birth),
+            }),
+            Err(error) => lost(Evidence::Wal, format!("WAL metadata: {error}")),
+        }
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let metadata = Metadata {
+            member: Some(self.member.0),
+            cluster: Some(self.cluster.0),
+            birth: self.birth.map(u64::from),
+        };
+        metadata.encode_to_vec()
+    }
+
+    /// As the first segment names it. `None` if that is missing or unreadable.
+    pub fn of_wal(disk: &DynDisk, wal_dir: &Path) -> Option<Owner> {
+        let first = *wal::segments(disk, wal_dir).ok()?.first()?;
+        // The metadata record follows the CRC record with which each segment begins.
+        let mut records = wal::Records::open(disk, wal_dir, &[first]).ok()?;
+        loop {
+            let record = records.next().ok()??;
+            if record.kind == wal::kind::METADATA {
+                return Owner::decode(&record.data).ok();
+            }
+        }
+    }
+
+    pub(crate) fn origin(self) -> Option<Origin> {
+        let cluster = self.cluster;
+        self.birth.map(|birth| Origin { cluster, birth })
+    }
+
+    /// Whether the labels prove that a database does not belong to this WAL.
+    pub(crate) fn disowns(self, origin: Option<Origin>) -> bool {
+        origin.is_some_and(|origin| origin.cluster != self.cluster || Birth::differ(self.birth, Some(origin.birth)))
+    }
+
+    /// The member that starts on this WAL and database. etcd and earlier releases copy the WAL's label to each new
+    /// segment, but erase the database's. So only that one shows whether the label is still valid.
+    pub(super) fn with_database(self, database: &Backend) -> Owner {
+        if database.consistent_index().0 == 0 {
+            return self;
+        }
+        Owner {
+            birth: database.origin().map(|origin| origin.birth),
+            ..self
+        }
+    }
+}
+
+pub(super) fn refuse_mixture<T>(config: &Config) -> Result<T, OpenError> {
+    refuse(format!(
+        "{} and the WAL in {} belong to different clusters; one may be from before a restore or a force. Move the one \
+         that you do not want away, and put the other's counterpart back if it still exists",
+        config.db_path().display(),
+        config.wal_dir().display()
+    ))
+}

@@ -1,0 +1,272 @@
+//! Whether a member with data may start, or become a cluster of its own (`docs/internals/lifecycle.md#the-decision`).
+//!
+//! [`decide`] is a pure function of the flags, the member's [`Standing`] and the last survey. Most starts need no survey.
+//!
+//! Two survivors may ask at the same moment. So each publishes its [`Claim`] before it surveys, and at least one sees the
+//! other's. The one with less data withdraws its claim, and the other proceeds once it has.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use api::MemberId;
+
+use crate::bootstrap::assessment::standing::{Recovery, Standing};
+use crate::bootstrap::{Config, Force, REVISION_BUMP};
+use crate::files::Name;
+use crate::machine::Response;
+use crate::succession::{Rivals, Verdict};
+
+const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster). The other members may then \
+                        stop, but that is not certain, so keep them down";
+
+/// How a member starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Course {
+    Resume,
+    /// It becomes a cluster of its own, and adds this to the revision.
+    Force {
+        bump: u64,
+    },
+}
+
+/// A process is about to replace its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// Its ID in that cluster.
+    pub member: MemberId,
+    /// The term and the index of its last entry.
+    pub last: (u64, u64),
+}
+
+impl Claim {
+    fn rank(self) -> impl Ord {
+        (self.last, Reverse(self.member))
+    }
+}
+
+/// A start that failed because the cluster lives must not succeed by being repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spent {
+    Force,
+    Recovery,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    Start(Course),
+    /// Publish `claim`, then survey `urls`.
+    Survey {
+        urls: Vec<String>,
+        claim: Option<Claim>,
+        /// The last survey has shown a rival that may serve soon.
+        is_contested: bool,
+        reason: String,
+    },
+    /// Wait without serving.
+    Superseded(Verdict),
+    Refuse {
+        spent: Option<Spent>,
+        text: String,
+    },
+}
+
+/// The last survey.
+struct Heard<'h> {
+    responses: &'h [Response],
+    /// This process's claim was public throughout.
+    had_claim: bool,
+    /// The rivals have had the time to elect a leader, or nothing listens at their addresses.
+    is_conclusive: bool,
+}
+
+/// What a start would replace.
+struct Succession {
+    rivals: Rivals,
+    spent: Spent,
+    course: Course,
+}
+
+fn decide(config: &Config, standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
+    // One of two voters loses nothing, and cluster managers rely on forcing it again and again.
+    let forces =
+        standing.force.is_unspent() || (standing.force == Force::Completed && standing.needed_among == Some(2));
+    let bump = if standing.needed_among.is_none() && config.force_bumps_revision {
+        REVISION_BUMP
+    } else {
+        0
+    };
+    let course = if forces && !standing.is_alone {
+        Course::Force { bump }
+    } else {
+        Course::Resume
+    };
+    let refuse = |text| Decision::Refuse { spent: None, text };
+    let (rivals, spent) = match (&standing.verdict, &standing.recovery) {
+        _ if standing.force == Force::Twice => return Decision::Start(course),
+        _ if course != Course::Resume => (Rivals::of_forced(standing.owner, &standing.others), Spent::Force),
+        // A force that was cut off may not have ended the verdict yet.
+        (Some(verdict), _) if !standing.is_alone => return Decision::Superseded(verdict.clone()),
+        (_, None) => return Decision::Start(course),
+        (_, Some(Recovery::Of(rivals))) => (rivals.clone(), Spent::Recovery),
+        (_, Some(Recovery::Refused)) => {
+            return refuse(format!(
+                "this data directory is the result of etcdutl recover, and an earlier start found that the old cluster \
+                 still has a leader. If that cluster is now down for good, run `{}`, and start again",
+                config.removal_command(Name::RefusedRecovery)
+            ));
+        }
+        (_, Some(Recovery::Unreadable(error))) => {
+            return refuse(format!(
+                "{error}, so this recovered member cannot check that its old cluster is down. Make sure that no old \
+                 member can start, and {OVERRIDE}"
+            ));
+        }
+    };
+    Succession { rivals, spent, course }.decide(config, standing, heard)
+}
+
+impl Succession {
+    fn decide(&self, config: &Config, standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
+        let own = Claim {
+            member: self.rivals.former,
+            last: (standing.last.term, standing.last.index),
+        };
+        let urls: Vec<String> = self.rivals.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+        if urls.is_empty() {
+            return Decision::Start(self.course);
+        }
+        let survey = |claim, contest: Option<String>| Decision::Survey {
+            urls,
+            claim,
+            is_contested: contest.is_some(),
+            reason: contest.unwrap_or_else(|| "the old cluster must have no leader".to_owned()),
+        };
+        let Some(heard) = heard else { return survey(Some(own), None) };
+        let mut running = heard.responses.iter().filter(|it| self.rivals.include(&it.status));
+        if let Some(serving) = running.clone().find(|it| it.status.is_current) {
+            return self.refuse(config, serving);
+        }
+        if let Some(alone) = running.find(|it| it.status.is_only_voter()) {
+            return survey(Some(own), Some(format!("the member at {} is about to serve alone", alone.url)));
+        }
+        let claims = heard.responses.iter().filter_map(|it| Some((it.status.claim?, &it.url)));
+        let rival = claims
+            .filter(|(claim, _)| self.rivals.has(claim.member))
+            .max_by_key(|(claim, _)| claim.rank());
+        match rival {
+            Some((claim, url)) => {
+                let kept = (own.rank() > claim.rank()).then_some(own);
+                survey(kept, Some(format!("the member at {url} is also about to replace the old cluster")))
+            }
+            None if heard.had_claim && heard.is_conclusive => Decision::Start(self.course),
+            None => survey(Some(own), None),
+        }
+    }
+
+    fn refuse(&self, config: &Config, serving: &Response) -> Decision {
+        let listed = self.rivals.members.iter().find(|it| it.peer_urls.contains(&serving.url));
+        let (id, name) = listed.map_or((0, ""), |member| (member.id, &member.name));
+        let members = serving.status.cluster.iter().flat_map(|cluster| &cluster.members);
+        let found = format!(
+            "the cluster still has a leader, according to {}, the address of member {} ({name}); its members are {}. \
+             This member would start a second cluster, without the writes that it has missed",
+            serving.url,
+            MemberId(id),
+            members.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+        );
+        let text = match self.spent {
+            Spent::Force => format!(
+                "--force-new-cluster: {found}. The flag is now spent, so the next start is an ordinary one. If this \
+                 member was removed, add it again (etcdctl member add). To abandon the running cluster anyway, stop its \
+                 members, and {OVERRIDE}"
+            ),
+            Spent::Recovery => format!(
+                "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, move \
+                 this directory aside, and put the original one back or replace the member (etcdctl member replace). To \
+                 abandon it anyway, stop its members, and run `{}`; or {OVERRIDE}",
+                config.removal_command(Name::RefusedRecovery)
+            ),
+        };
+        Decision::Refuse {
+            spent: Some(self.spent),
+            text,
+        }
+    }
+}
+
+/// The surveys for one start.
+#[derive(Debug)]
+pub struct Inquiry {
+    standing: Standing,
+    claim: Option<Claim>,
+    /// When the first survey began, or the last contested one ended.
+    quiet_since: Duration,
+    has_heard: bool,
+}
+
+impl Inquiry {
+    pub fn begin(config: &Config, standing: Standing, now: Duration) -> (Inquiry, Decision) {
+        let decision = decide(config, &standing, None);
+        let mut inquiry = Inquiry {
+            standing,
+            claim: None,
+            quiet_since: now,
+            has_heard: false,
+        };
+        inquiry.follow(&decision);
+        (inquiry, decision)
+    }
+
+    /// Takes the result of a [`Decision::Survey`].
+    pub fn hear(&mut self, config: &Config, now: Duration, responses: &[Response]) -> Decision {
+        self.has_heard |= !responses.is_empty();
+        let quiet_for = now - self.quiet_since;
+        // A survey that ends this soon has not waited for any host.
+        let are_all_down = !self.has_heard && quiet_for < config.election();
+        let heard = Heard {
+            responses,
+            had_claim: self.claim.is_some(),
+            // Long enough for the others to elect a new leader if they have just lost this one.
+            is_conclusive: are_all_down || quiet_for >= Duration::from_secs(1) + 3 * config.election(),
+        };
+        let decision = decide(config, &self.standing, Some(&heard));
+        if let Decision::Survey { is_contested: true, .. } = decision {
+            self.quiet_since = now;
+        }
+        self.follow(&decision);
+        decision
+    }
+
+    fn follow(&mut self, decision: &Decision) {
+        if let Decision::Survey { claim, .. } = decision {
+            self.claim = *claim;
+        }
+    }
+
+    /// The result of [`Decision::Start`], for [`Config::decided`].
+    pub fn conclude(self, course: Course) -> Decided {
+        Decided {
+            standing: Box::new(self.standing),
+            course,
+        }
+    }
+}
+
+/// A course, and the files for which it holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decided {
+    standing: Box<Standing>,
+    course: Course,
+}
+
+/// `None` unless the member may start without a further survey.
+pub(crate) fn course(config: &Config, standing: &Standing) -> Option<Course> {
+    match (&config.decided, decide(config, standing, None)) {
+        (Some(decided), _) if *decided.standing == *standing => Some(decided.course),
+        (_, Decision::Start(course)) => Some(course),
+        _ => None,
+    }
+}

@@ -1,0 +1,151 @@
+//! The small files that a member keeps beside etcd's (`docs/internals/data-directory.md#side-files`). Each change is
+//! durable on return.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use world::{DynDisk, OpenMode};
+
+use crate::bootstrap::assessment::shell_word;
+
+/// Of all records.
+pub(crate) const VERSION: u32 = 1;
+const MODE: u32 = 0o600;
+const MAX_BYTES: u64 = 1 << 20;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Name {
+    Force,
+    Predecessor,
+    /// What 0.4.0 calls `Predecessor` until the member's first start.
+    NewPredecessor,
+    RefusedRecovery,
+    Superseded,
+    Quarantine,
+    Repaired,
+    Replacing,
+    Unconfirmed,
+}
+
+impl Name {
+    /// With an absolute path, because the operator's working directory is not the member's.
+    pub(crate) fn removal_command(self, member_dir: &Path) -> String {
+        let path = member_dir.join(self.path());
+        format!("rm -f -- {}", shell_word(std::path::absolute(&path).unwrap_or(path).display()))
+    }
+
+    fn path(self) -> &'static str {
+        match self {
+            Name::Force => "force",
+            Name::Predecessor => "predecessor",
+            Name::NewPredecessor => "predecessor.new",
+            Name::RefusedRecovery => "predecessor.refused",
+            Name::Superseded => "superseded",
+            Name::Quarantine => "quarantine",
+            Name::Repaired => "damaged/repaired",
+            Name::Replacing => "replacing",
+            Name::Unconfirmed => "unconfirmed",
+        }
+    }
+}
+
+/// What a file holds that should be a record.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Content<T> {
+    Missing,
+    Empty,
+    /// It is corrupt, or of a later release.
+    Invalid,
+    Valid(T),
+}
+
+impl<T> Content<T> {
+    pub(crate) fn valid(self) -> Option<T> {
+        match self {
+            Content::Valid(record) => Some(record),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
+#[derive(Clone)]
+pub(crate) struct SideFile {
+    disk: DynDisk,
+    pub path: PathBuf,
+}
+
+impl SideFile {
+    pub(crate) fn new(disk: &DynDisk, member_dir: &Path, name: Name) -> SideFile {
+        SideFile {
+            disk: disk.clone(),
+            path: member_dir.join(name.path()),
+        }
+    }
+
+    pub(crate) fn exists(&self) -> io::Result<bool> {
+        self.disk.exists(&self.path)
+    }
+
+    /// For a file of which only the existence counts. That needs no free block on the disk.
+    pub(crate) fn create(&self) -> io::Result<()> {
+        self.disk.open(&self.path, OpenMode::CreateIfMissing(MODE))?;
+        self.disk.sync_name(&self.path)
+    }
+
+    /// As [`SideFile::create`], for a file that may hold a record.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        let file = self.disk.open(&self.path, OpenMode::CreateIfMissing(MODE))?;
+        file.set_len(0)?;
+        file.sync_data()?;
+        self.disk.sync_name(&self.path)
+    }
+
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        if self.exists()? {
+            self.disk.remove_file(&self.path)?;
+            self.disk.sync_name(&self.path)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn read<T: DeserializeOwned>(&self) -> io::Result<Content<T>> {
+        if !self.exists()? {
+            return Ok(Content::Missing);
+        }
+        let file = self.disk.open(&self.path, OpenMode::Read)?;
+        let mut bytes = vec![0; file.len()?.min(MAX_BYTES) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        let is_known = serde_json::from_slice(&bytes).is_ok_and(|found: Versioned| found.version == VERSION);
+        Ok(match serde_json::from_slice(&bytes) {
+            Ok(record) if is_known => Content::Valid(record),
+            _ if bytes.is_empty() => Content::Empty,
+            _ => Content::Invalid,
+        })
+    }
+
+    /// Replaces the file atomically. `record` must have the field `version`.
+    pub(crate) fn write(&self, record: &impl Serialize) -> io::Result<()> {
+        let temporary = SideFile {
+            path: self.path.with_extension("tmp"),
+            ..self.clone()
+        };
+        let file = self.disk.open(&temporary.path, OpenMode::CreateIfMissing(MODE))?;
+        file.set_len(0)?;
+        file.write_at((serde_json::to_string(record)? + "\n").as_bytes(), 0)?;
+        file.sync_data()?;
+        temporary.rename_to(self)
+    }
+
+    pub(crate) fn rename_to(&self, other: &SideFile) -> io::Result<()> {
+        self.disk.rename(&self.path, &other.path)?;
+        self.disk.sync_name(&other.path)?;
+        self.disk.sync_name(&self.path)
+    }
+}
