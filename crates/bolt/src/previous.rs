@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use world::{DirEntry, Disk, DiskFile, DynDisk, Map, OpenMode};
 
-use crate::meta::META_BYTES;
+use crate::meta::TAGGED_BYTES;
 use crate::open::find_metas;
 
 /// A read-only disk on which both meta pages of the database at `path` are its older one. A copy of the file from there
@@ -15,7 +15,7 @@ pub fn previous_commit(disk: &DynDisk, path: &Path) -> Option<DynDisk> {
     let file = disk.open(path, OpenMode::Read).ok()?;
     let older = find_metas(path, &*file, file.len().ok()?, disk.page_size()).ok()?.older?;
     let pages = [0, 1].map(|page| {
-        let mut bytes = [0; META_BYTES];
+        let mut bytes = [0; TAGGED_BYTES];
         older.encode(page, &mut bytes);
         (page * u64::from(older.page_size), bytes)
     });
@@ -27,7 +27,7 @@ pub fn previous_commit(disk: &DynDisk, path: &Path) -> Option<DynDisk> {
 }
 
 /// The offset and the content of each meta page.
-type MetaPages = [(u64, [u8; META_BYTES]); 2];
+type MetaPages = [(u64, [u8; TAGGED_BYTES]); 2];
 
 struct RevertedDisk {
     disk: DynDisk,
@@ -95,7 +95,7 @@ impl DiskFile for RevertedFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let read = self.file.read_at(buf, offset)?;
         for (start, bytes) in &self.pages {
-            for at in offset.max(*start)..(offset + read as u64).min(start + META_BYTES as u64) {
+            for at in offset.max(*start)..(offset + read as u64).min(start + TAGGED_BYTES as u64) {
                 buf[(at - offset) as usize] = bytes[(at - start) as usize];
             }
         }

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use world::{DynDisk, OpenMode};
 
-use crate::bootstrap::assessment::shell_word;
+use crate::shell::shell_path;
 
 /// Of all records.
 pub(crate) const VERSION: u32 = 1;
@@ -30,10 +30,8 @@ pub(crate) enum Name {
 }
 
 impl Name {
-    /// With an absolute path, because the operator's working directory is not the member's.
     pub(crate) fn removal_command(self, member_dir: &Path) -> String {
-        let path = member_dir.join(self.path());
-        format!("rm -f -- {}", shell_word(std::path::absolute(&path).unwrap_or(path).display()))
+        format!("rm -f -- {}", shell_path(&member_dir.join(self.path())))
     }
 
     fn path(self) -> &'static str {

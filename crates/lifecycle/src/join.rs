@@ -8,8 +8,9 @@ use std::time::Duration;
 use api::MemberId;
 use member::Member;
 
-use crate::bootstrap::{Config, ExistingCluster, derive_ids};
+use crate::bootstrap::{Config, derive_ids};
 use crate::repair::{Obstacle, is_repeat};
+use crate::survey::ExistingCluster;
 
 /// How long a learner must keep up before it asks for its promotion.
 pub(crate) const STABLE_FOR: Duration = Duration::from_secs(10);

@@ -8,15 +8,19 @@ mod bootstrap;
 mod decide;
 mod files;
 mod join;
+mod lineage;
 mod machine;
+mod owner;
 mod recheck;
 mod removal;
 mod repair;
 mod scrub;
+mod shell;
 mod succession;
+mod survey;
 
 pub use bootstrap::assessment::{
-    Assessment, Base, Overview, Plan, Run, Source, accept_command, rollback_warning, shell_word, unused_path,
+    Assessment, Base, Overview, Plan, Run, Source, accept_command, rollback_warning, unused_path,
 };
 pub use bootstrap::default_member::check_not_default_member;
 pub use bootstrap::offline::OfflineApplier;
@@ -24,19 +28,22 @@ pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
 pub use bootstrap::restore::{RestoredCluster, unfinished_log};
 pub use bootstrap::unsynced::open_keeping_cache;
 pub use bootstrap::{
-    CleanStop, Config, ContactRound, ExistingCluster, FirstContact, Force, Note, OpenError, Opened, Owner,
-    REVISION_BUMP, RaftLog, Unconfirmed, derive_ids, has_log, is_empty, open,
+    CleanStop, Config, ContactRound, FirstContact, Note, OpenError, Opened, RaftLog, Unconfirmed, derive_ids, has_log,
+    is_empty, open,
 };
-pub use decide::{Claim, Decision, Inquiry};
+pub use decide::{Decision, Force, Inquiry, REVISION_BUMP};
 pub use join::{Admissions, Admit};
+pub use lineage::{Lineage, Predecessor};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};
 pub use machine::{
-    Action, Damage, End, Entry, Event, Health, Level, Lifecycle, Local, Observation, Offer, Part, Phase, Response,
-    Settings, State, Status, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments, reported_members,
-    token_hash,
+    Action, Damage, End, Entry, Event, Health, Level, Lifecycle, Local, Observation, Offer, Part, Phase, Settings,
+    State, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments,
 };
+pub use owner::Owner;
 pub use recheck::{Recheck, RecheckStep};
 pub use removal::{Address, PROBE_INTERVAL, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, RemovalStep};
 pub use repair::{Evidence, Quarantine, REPEAT_WINDOW, RepairFiles};
 pub use scrub::{Scrub, ScrubProgress};
-pub use succession::{Lineage, LineageFiles, Observer, Predecessor, Suspect, Verdict};
+pub use shell::shell_word;
+pub use succession::{LineageFiles, Observer, Suspect, Verdict};
+pub use survey::{Claim, ExistingCluster, Response, Status, reported_members, token_hash};

@@ -176,6 +176,23 @@ async fn a_late_member_of_a_restored_cluster_receives_its_keys() {
     assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
 }
 
+/// Restores with the cluster ID that etcd's tool derives. That is also the old cluster's.
+fn restore_with_old_ids(options: &etcdutl::Restore) {
+    restore(&disk(), options, etcdutl::log_nowhere).unwrap();
+    let pairs = options.initial_cluster.split(',').filter_map(|pair| pair.split_once('='));
+    let config = lifecycle::Config {
+        initial_cluster: pairs.map(|(name, url)| (name.to_owned(), url.to_owned())).collect(),
+        initial_cluster_token: options.initial_cluster_token.clone(),
+        ..lifecycle::Config::single(&options.name, options.data_dir.clone().unwrap(), "", "")
+    };
+    let restored = lifecycle::RestoredCluster::of(&config).unwrap();
+    restored.rewrite_log(&disk(), &config).unwrap();
+    let database = fs::OpenOptions::new().write(true).open(config.db_path()).unwrap();
+    for meta in [0, 4096] {
+        std::os::unix::fs::FileExt::write_all_at(&database, &[0; 40], meta + 80).unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_snapshot_replaces_the_data_of_a_member_that_has_missed_a_restore() {
     let dir = tempfile::tempdir().unwrap();
@@ -192,7 +209,7 @@ async fn a_snapshot_replaces_the_data_of_a_member_that_has_missed_a_restore() {
     for index in [0, 1] {
         fs::remove_dir_all(&cluster.specs[index].data).unwrap();
         let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
-        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+        restore_with_old_ids(&options);
         cluster.restart(index);
     }
     for _ in 0..120 {
@@ -226,7 +243,7 @@ async fn a_member_that_alone_was_restored_is_refused_until_all_are() {
     let restore_member = |cluster: &Cluster, index: usize| {
         fs::remove_dir_all(&cluster.specs[index].data).unwrap();
         let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
-        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+        restore_with_old_ids(&options);
     };
     restore_member(&cluster, 2);
     // A campaign raises its term, which is no confirmation.

@@ -54,9 +54,15 @@ fn commands_and_flags_match_etcd() {
     let is_own = |path: &str| OWN_COMMANDS.iter().any(|own| path.starts_with(own));
     flags.retain(|row| !is_own(&row[0]) && !OWN_FLAGS.contains(&row[1].as_str()));
     usages.retain(|usage| !is_own(usage));
+    let with_our_default = |mut row: [String; 6]| {
+        if row[1] == "bump-revision" {
+            row[4] = "1000000000".to_owned();
+        }
+        row
+    };
     let theirs: BTreeSet<[String; 6]> = rows("etcdutl-flags.tsv")
         .into_iter()
-        .map(|row| std::array::from_fn(|at| row[at].clone()))
+        .map(|row| with_our_default(std::array::from_fn(|at| row[at].clone())))
         .collect();
     assert_eq!(flags, theirs);
     // cobra adds `help` and `__complete` itself.

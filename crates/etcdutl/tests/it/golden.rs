@@ -18,6 +18,10 @@ use crate::fixtures::{data, disk, gunzip, restore_request};
 /// The steps that differ on purpose, with the reason.
 const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
     ("status.11", "ours says that the file is empty"),
+    ("restore.21", "--bump-revision implies --mark-compacted"),
+    ("restore.22", "--mark-compacted takes the default bump"),
+    ("restored.1", "a restore raises the revision by default"),
+    ("restored.2", "restore.21 has succeeded"),
     ("spoiled.5", "Go's hashkv writes into the snapshot that it reads, ours does not"),
 ];
 

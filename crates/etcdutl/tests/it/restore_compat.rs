@@ -13,7 +13,8 @@ use crate::fixtures::{disk, restore_request, snapshot, unpack};
 
 #[derive(Debug, PartialEq)]
 struct Restored {
-    metadata: Vec<u8>,
+    /// The cluster ID differs on purpose.
+    member: api::MemberId,
     hard_state: HardState,
     entries: Vec<Entry>,
     snapshots: Vec<walpb::Snapshot>,
@@ -45,7 +46,7 @@ fn read(dir: &Path) -> Restored {
     // The page layout may differ.
     status.total_size = 0;
     Restored {
-        metadata: found.metadata.unwrap().to_vec(),
+        member: etcdutl::data_dir_identity(dir).unwrap().1,
         hard_state: found.hard_state,
         entries: found.entries,
         snapshots,

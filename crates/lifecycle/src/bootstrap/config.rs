@@ -9,7 +9,6 @@ use world::DynDisk;
 
 use super::{ExistingCluster, Force, OpenError};
 use crate::decide::Decided;
-use crate::files::Name;
 use crate::repair::RepairFiles;
 
 /// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
@@ -162,10 +161,6 @@ impl Config {
 
     pub fn repair_files(&self, disk: &DynDisk) -> RepairFiles {
         RepairFiles::new(disk, &self.member_dir(), &self.wal_dir())
-    }
-
-    pub(crate) fn removal_command(&self, name: Name) -> String {
-        name.removal_command(&self.member_dir())
     }
 
     /// Wraps the failure of an operation in the `member` directory.

@@ -146,8 +146,24 @@ impl FirstContact {
         Ok(())
     }
 
-    pub(crate) fn cluster(&self) -> ClusterId {
-        self.cluster
+    /// Why these reports confirm too little.
+    pub(crate) fn explain(&self, reports: &[(MemberId, ExistingCluster)]) -> String {
+        let Some((peer, other)) = reports.iter().find(|(_, reported)| reported.cluster_id != self.cluster) else {
+            return "too few of them have responded; start them, or check their peer URLs".to_owned();
+        };
+        if !self.is_restored {
+            return "one of them belongs to another cluster; give all the same --initial-cluster and \
+                    --initial-cluster-token, and empty data directories if none has served clients"
+                .to_owned();
+        }
+        match check_restored_too(*peer, other, self.local) {
+            Err(error) => error.to_string(),
+            Ok(()) => {
+                "one of them belongs to another cluster; restore the same snapshot for all, with the same etcdutl, \
+                       --initial-cluster, --initial-cluster-token and --bump-revision"
+                    .to_owned()
+            }
+        }
     }
 
     pub(crate) fn is_restored(&self) -> bool {

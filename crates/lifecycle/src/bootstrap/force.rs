@@ -18,38 +18,17 @@ use world::{DynDisk, RecoveryPath, fail, mark};
 
 use super::create::conf_entry;
 use super::database::{self, Database};
-use super::lineage::{LineageFiles, Predecessor};
 use super::offline::OfflineApplier;
 use super::restore::FIRST_TERM;
 use super::wal_scan::WalScan;
-use super::{Config, Note, OpenError, Owner, replay};
+use super::{Config, Note, OpenError, Owner, owner_of, replay};
+use crate::decide::Force;
 use crate::files::{Content, Name, SideFile, VERSION};
+use crate::lineage::Predecessor;
+use crate::succession::LineageFiles;
 
 /// The peer URL that etcd gives a member that is missing from its own membership. `etcdctl member update` corrects it.
 pub(super) const PLACEHOLDER_URL: &str = "http://localhost:2380";
-
-/// How far a birth raises the revision, so that it issues none that a client has seen before.
-pub const REVISION_BUMP: u64 = 1_000_000_000;
-
-/// `--force-new-cluster`. The last two result from [`Config::remaining_force`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Force {
-    #[default]
-    No,
-    Once,
-    /// It overrides a refusal.
-    Twice,
-    /// It has completed before.
-    Completed,
-    /// It was refused before, or this process has already acted on it.
-    Spent,
-}
-
-impl Force {
-    pub fn is_unspent(self) -> bool {
-        matches!(self, Force::Once | Force::Twice)
-    }
-}
 
 /// What the flag has done since the last start without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,7 +150,7 @@ pub(super) fn begin(
     database: &Database,
     bump: u64,
 ) -> Result<Note, OpenError> {
-    let owner = Owner::decode(&log.metadata)?.with_database(&database.backend);
+    let owner = owner_of(&log.metadata)?.with_database(&database.backend);
     let mut commit = log.hard_state.commit().max(database.backend.consistent_index().0);
     let Kept { entries, state } = kept(config, owner.member, &log.entries, database)?;
     let last = log.entries[..entries].last().map_or(0, Entry::index);
@@ -236,7 +215,7 @@ pub(super) fn finish(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let database = Database::open(disk, &config.db_path(), options)?;
     let scan = WalScan::read(disk, config, false)?;
     let content = scan.scanned.content()?;
-    let (owner, commit) = (Owner::decode(content.metadata)?, content.hard_state.commit());
+    let (owner, commit) = (owner_of(content.metadata)?, content.hard_state.commit());
     let committed = replay::committed(content.entries, &content.hard_state);
     let applied = database.backend.consistent_index().0;
     let members = replay::membership(config, committed, applied, &database)?;

@@ -2,57 +2,13 @@
 //!
 //! These are pure checks. The driver resolves names and queries the running members beforehand.
 
-use std::fmt;
-
-use api::{Birth, ClusterId, MemberId};
+use api::{ClusterId, MemberId};
 use member::Member;
 
-use super::assessment::{shell_word, without_data};
+use super::assessment::without_data;
 use super::{Config, OpenError, refuse};
-
-/// A running member's `/members` response. The driver fetches it before it opens a member that has no WAL.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ExistingCluster {
-    /// From the `X-Etcd-Cluster-ID` header.
-    pub cluster_id: ClusterId,
-    pub birth: Option<Birth>,
-    /// Peer URLs are compared as strings. The driver replaces a URL that resolves to one in `--initial-cluster` with
-    /// that spelling.
-    pub members: Vec<Member>,
-    /// The responding member's Raft log begins at a restored snapshot. Its first entries equal those of a new cluster, so
-    /// Raft would never send that snapshot to an empty initial member.
-    pub is_restored: bool,
-}
-
-impl ExistingCluster {
-    /// Whether a member was added at these peer URLs, and has not started. Initial members have names from the beginning.
-    pub fn awaits(&self, peer_urls: &[String]) -> bool {
-        self.members
-            .iter()
-            .any(|member| !member.is_started() && difference(&member.peer_urls, peer_urls).is_none())
-    }
-}
-
-/// The format that etcd uses in its error messages.
-impl fmt::Display for ExistingCluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{ClusterID:{} Members:[", self.cluster_id)?;
-        for (i, member) in self.members.iter().enumerate() {
-            let space = if i > 0 { " " } else { "" };
-            let id = member.id();
-            let peer_urls = member.peer_urls.join(" ");
-            let client_urls = member.client_urls.join(" ");
-            let learner = member.is_learner;
-            let name = &member.name;
-            write!(
-                f,
-                "{space}&{{ID:{id} RaftAttributes:{{PeerURLs:[{peer_urls}] IsLearner:{learner}}} \
-                 Attributes:{{Name:{name} ClientURLs:[{client_urls}]}}}}"
-            )?;
-        }
-        f.write_str("] RemovedMemberIDs:[]}")
-    }
-}
+use crate::shell::shell_word;
+use crate::survey::{ExistingCluster, difference};
 
 /// The members of `--initial-cluster`, without IDs.
 fn configured_members(config: &Config) -> Result<Vec<Member>, OpenError> {
@@ -124,8 +80,8 @@ pub(super) fn check_restored_too(peer: MemberId, existing: &ExistingCluster, own
     };
     refuse(format!(
         "member {own} has already been bootstrapped: its data directory was restored from a snapshot, but the running \
-         member {peer} knows it from before that. Their data would diverge. To restore the cluster, stop all members, \
-         and restore the same snapshot for each. To keep the cluster's data instead, move this member's data and WAL \
+         member {peer} knows it from before that. To restore the cluster, stop all members, and restore the same \
+         snapshot for each. To keep the cluster's data instead, stop this member, move its data and WAL \
          directories aside, run `etcdctl member replace {own} --peer-urls={}`, and start it with the settings that this prints",
         shell_word(known.peer_urls.join(","))
     ))
@@ -234,21 +190,4 @@ fn check_never_started(config: &Config, existing: &ExistingCluster, own: &Member
         own.name,
         without_data(own)
     ))
-}
-
-/// etcd's description of how two lists of URLs differ; `None` if they are equal in any order.
-fn difference(a: &[String], b: &[String]) -> Option<String> {
-    let sorted = |urls: &[String]| {
-        let mut urls = urls.to_vec();
-        urls.sort();
-        urls
-    };
-    let a = sorted(a);
-    let b = sorted(b);
-    if a.len() != b.len() {
-        let list = |urls: &[String]| urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ");
-        return Some(format!("len([{}]) != len([{}])", list(&a), list(&b)));
-    }
-    let (a, b) = a.iter().zip(&b).find(|(a, b)| a != b)?;
-    Some(format!("resolved urls: {a:?} != {b:?}"))
 }

@@ -14,10 +14,8 @@ pub(crate) mod default_member;
 mod first_contact;
 pub(crate) mod force;
 mod initial;
-pub(crate) mod lineage;
 mod note;
 pub(crate) mod offline;
-mod owner;
 pub(crate) mod repair;
 mod replay;
 pub(crate) mod restore;
@@ -40,12 +38,13 @@ use member::{
 use wal::{SnapError, Wal, WalError, snap};
 use world::DynDisk;
 
-use crate::decide::{self, Course};
+use crate::decide::{self, Course, Force, Standing};
+use crate::owner::Owner;
 use crate::repair::Evidence;
-use assessment::standing::Standing;
+use crate::succession::LineageFiles;
+use crate::survey::ExistingCluster;
 use assessment::start::Fitting;
 use database::{Database, Loaded};
-use lineage::LineageFiles;
 use wal_scan::WalScan;
 use world::{RecoveryPath, mark};
 
@@ -55,10 +54,7 @@ pub use contact_round::ContactRound;
 pub use create::derive_ids;
 pub(crate) use create::formation_of;
 pub use first_contact::{FirstContact, Unconfirmed};
-pub use force::{Force, REVISION_BUMP};
-pub use initial::ExistingCluster;
 pub use note::Note;
-pub use owner::Owner;
 pub(crate) use replay::apply_conf_changes;
 
 /// Only the member's own user may access its directories.
@@ -187,6 +183,10 @@ fn lost<T>(evidence: Evidence, text: String) -> Result<T, OpenError> {
     Err(OpenError::Lost(evidence, text))
 }
 
+fn owner_of(metadata: &[u8]) -> Result<Owner, OpenError> {
+    Owner::decode(metadata).or_else(|error| lost(Evidence::Wal, format!("WAL metadata: {error}")))
+}
+
 /// Opens or creates the member of `config`. `unix_ms` is the wall clock, which seeds the request IDs and the election
 /// jitter. `now` is the time since the process started, on the clock that all later calls use.
 ///
@@ -206,8 +206,9 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     if let Some(scan) = &scan {
         let log = scan.scanned.content()?;
         v2::reconcile(disk, config, log.entries, &scan.snapshot, &mut database, &mut notes)?;
-        let standing = Standing::read(disk, config, scan, &database)?;
-        course = decide::course(config, &standing).ok_or_else(|| OpenError::Undecided(Box::new(standing)))?;
+        let standing = assessment::standing::read(disk, config, scan, &database)?;
+        course = decide::course(&standing, config.decided.as_ref())
+            .ok_or_else(|| OpenError::Undecided(Box::new(standing)))?;
     }
     let loaded = database.load(disk, config, &mut notes)?;
     // The stored data has passed all checks, so its files may change from here on.
@@ -236,7 +237,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     if matches!(config.force, Force::Completed | Force::Spent) {
         notes.push(Note::ForceSpent);
     }
-    let owner = Owner::decode(&log.metadata)?.with_database(&database.backend);
+    let owner = owner_of(&log.metadata)?.with_database(&database.backend);
     let (member_id, cluster_id) = (owner.member, owner.cluster);
     if let Some(origin) = owner.origin() {
         database.backend.set_origin(origin);

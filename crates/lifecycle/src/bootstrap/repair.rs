@@ -81,7 +81,7 @@ pub(crate) fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, Open
     let scan = WalScan::read(disk, config, false)?;
     let path = config.snap_dir().join(snap::file_name(scan.snapshot.term(), scan.snapshot.index()));
     let log = scan.scanned.content()?;
-    let super::Owner { member, cluster, .. } = super::Owner::decode(log.metadata)?;
+    let super::Owner { member, cluster, .. } = super::owner_of(log.metadata)?;
     let stored = snap::read(disk, &path)
         .ok()
         .and_then(|snapshot| v2store::decode(&snapshot.data?).ok());

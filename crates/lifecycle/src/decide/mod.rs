@@ -1,10 +1,11 @@
 //! Whether a member with data may start, or become a cluster of its own (`docs/internals/lifecycle.md#the-decision`).
 //!
-//! [`decide`] is a pure function of the flags, the member's [`Standing`] and the last survey. Most starts need no survey.
+//! [`decide`] is a pure function of the member's [`Standing`] and the last survey. Most starts need no survey.
 //!
 //! Two survivors may ask at the same moment. So each publishes its [`Claim`] before it surveys, and at least one sees the
 //! other's. The one with less data withdraws its claim, and the other proceeds once it has.
 
+mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -13,11 +14,12 @@ use std::time::Duration;
 
 use api::MemberId;
 
-use crate::bootstrap::assessment::standing::{Recovery, Standing};
-use crate::bootstrap::{Config, Force, REVISION_BUMP};
 use crate::files::Name;
-use crate::machine::Response;
-use crate::succession::{Rivals, Verdict};
+use crate::succession::{Recovery, Rivals, Verdict};
+use crate::survey::{Claim, Response};
+
+pub(crate) use standing::Standing;
+pub use standing::{Force, REVISION_BUMP};
 
 const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster). The other members may then \
                         stop, but that is not certain, so keep them down";
@@ -30,15 +32,6 @@ pub enum Course {
     Force {
         bump: u64,
     },
-}
-
-/// A process is about to replace its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
-    /// Its ID in that cluster.
-    pub member: MemberId,
-    /// The term and the index of its last entry.
-    pub last: (u64, u64),
 }
 
 impl Claim {
@@ -89,15 +82,11 @@ struct Succession {
     course: Course,
 }
 
-fn decide(config: &Config, standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
+fn decide(standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
     // One of two voters loses nothing, and cluster managers rely on forcing it again and again.
     let forces =
         standing.force.is_unspent() || (standing.force == Force::Completed && standing.needed_among == Some(2));
-    let bump = if standing.needed_among.is_none() && config.force_bumps_revision {
-        REVISION_BUMP
-    } else {
-        0
-    };
+    let bump = if standing.needed_among.is_some() { 0 } else { standing.bump };
     let course = if forces && !standing.is_alone {
         Course::Force { bump }
     } else {
@@ -115,7 +104,7 @@ fn decide(config: &Config, standing: &Standing, heard: Option<&Heard<'_>>) -> De
             return refuse(format!(
                 "this data directory is the result of etcdutl recover, and an earlier start found that the old cluster \
                  still has a leader. If that cluster is now down for good, run `{}`, and start again",
-                config.removal_command(Name::RefusedRecovery)
+                Name::RefusedRecovery.removal_command(&standing.member_dir)
             ));
         }
         (_, Some(Recovery::Unreadable(error))) => {
@@ -125,14 +114,14 @@ fn decide(config: &Config, standing: &Standing, heard: Option<&Heard<'_>>) -> De
             ));
         }
     };
-    Succession { rivals, spent, course }.decide(config, standing, heard)
+    Succession { rivals, spent, course }.decide(standing, heard)
 }
 
 impl Succession {
-    fn decide(&self, config: &Config, standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
+    fn decide(&self, standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
         let own = Claim {
             member: self.rivals.former,
-            last: (standing.last.term, standing.last.index),
+            last: standing.last,
         };
         let urls: Vec<String> = self.rivals.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
         if urls.is_empty() {
@@ -147,7 +136,7 @@ impl Succession {
         let Some(heard) = heard else { return survey(Some(own), None) };
         let mut running = heard.responses.iter().filter(|it| self.rivals.include(&it.status));
         if let Some(serving) = running.clone().find(|it| it.status.is_current) {
-            return self.refuse(config, serving);
+            return self.refuse(standing, serving);
         }
         if let Some(alone) = running.find(|it| it.status.is_only_voter()) {
             return survey(Some(own), Some(format!("the member at {} is about to serve alone", alone.url)));
@@ -166,7 +155,7 @@ impl Succession {
         }
     }
 
-    fn refuse(&self, config: &Config, serving: &Response) -> Decision {
+    fn refuse(&self, standing: &Standing, serving: &Response) -> Decision {
         let listed = self.rivals.members.iter().find(|it| it.peer_urls.contains(&serving.url));
         let (id, name) = listed.map_or((0, ""), |member| (member.id, &member.name));
         let members = serving.status.cluster.iter().flat_map(|cluster| &cluster.members);
@@ -187,7 +176,7 @@ impl Succession {
                 "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, move \
                  this directory aside, and put the original one back or replace the member (etcdctl member replace). To \
                  abandon it anyway, stop its members, and run `{}`; or {OVERRIDE}",
-                config.removal_command(Name::RefusedRecovery)
+                Name::RefusedRecovery.removal_command(&standing.member_dir)
             ),
         };
         Decision::Refuse {
@@ -208,8 +197,8 @@ pub struct Inquiry {
 }
 
 impl Inquiry {
-    pub fn begin(config: &Config, standing: Standing, now: Duration) -> (Inquiry, Decision) {
-        let decision = decide(config, &standing, None);
+    pub fn begin(standing: Standing, now: Duration) -> (Inquiry, Decision) {
+        let decision = decide(&standing, None);
         let mut inquiry = Inquiry {
             standing,
             claim: None,
@@ -221,18 +210,18 @@ impl Inquiry {
     }
 
     /// Takes the result of a [`Decision::Survey`].
-    pub fn hear(&mut self, config: &Config, now: Duration, responses: &[Response]) -> Decision {
+    pub fn hear(&mut self, now: Duration, responses: &[Response]) -> Decision {
         self.has_heard |= !responses.is_empty();
         let quiet_for = now - self.quiet_since;
         // A survey that ends this soon has not waited for any host.
-        let are_all_down = !self.has_heard && quiet_for < config.election();
+        let are_all_down = !self.has_heard && quiet_for < self.standing.election;
         let heard = Heard {
             responses,
             had_claim: self.claim.is_some(),
             // Long enough for the others to elect a new leader if they have just lost this one.
-            is_conclusive: are_all_down || quiet_for >= Duration::from_secs(1) + 3 * config.election(),
+            is_conclusive: are_all_down || quiet_for >= Duration::from_secs(1) + 3 * self.standing.election,
         };
-        let decision = decide(config, &self.standing, Some(&heard));
+        let decision = decide(&self.standing, Some(&heard));
         if let Decision::Survey { is_contested: true, .. } = decision {
             self.quiet_since = now;
         }
@@ -246,7 +235,7 @@ impl Inquiry {
         }
     }
 
-    /// The result of [`Decision::Start`], for [`Config::decided`].
+    /// The result of [`Decision::Start`], for [`crate::Config::decided`].
     pub fn conclude(self, course: Course) -> Decided {
         Decided {
             standing: Box::new(self.standing),
@@ -263,8 +252,8 @@ pub struct Decided {
 }
 
 /// `None` unless the member may start without a further survey.
-pub(crate) fn course(config: &Config, standing: &Standing) -> Option<Course> {
-    match (&config.decided, decide(config, standing, None)) {
+pub(crate) fn course(standing: &Standing, decided: Option<&Decided>) -> Option<Course> {
+    match (decided, decide(standing, None)) {
         (Some(decided), _) if *decided.standing == *standing => Some(decided.course),
         (_, Decision::Start(course)) => Some(course),
         _ => None,

@@ -5,11 +5,11 @@ use api::{Birth, ClusterId};
 use member::{Member, State};
 
 use super::*;
-use crate::bootstrap::assessment::EntryId;
-use crate::bootstrap::{ExistingCluster, Owner};
-use crate::machine::Status;
+use crate::lineage::{Lineage, Predecessor};
+use crate::owner::Owner;
 use crate::removal::Reception;
-use crate::succession::{Lineage, Observer, Predecessor, Suspect};
+use crate::succession::{Observer, Suspect};
+use crate::survey::{ExistingCluster, Status};
 
 const OLD: ClusterId = ClusterId(100);
 const OWNER: Owner = Owner {
@@ -32,7 +32,10 @@ fn standing(force: Force) -> Standing {
     Standing {
         owner: OWNER,
         force,
-        last: EntryId { term: 2, index: 50 },
+        bump: REVISION_BUMP,
+        election: Duration::from_secs(1),
+        member_dir: "/data/member".into(),
+        last: (2, 50),
         others: members(&[1, 3]),
         is_alone: false,
         needed_among: None,
@@ -141,14 +144,13 @@ fn show(decision: &Decision) -> String {
 /// The first line is the decision without a survey. Each further one is `SECONDS: RESPONSES => DECISION`.
 #[track_caller]
 fn play(standing: Standing, transcript: &[&str]) {
-    let config = Config::single("m2", "/data".into(), "m2", "");
-    let (mut inquiry, first) = Inquiry::begin(&config, standing, Duration::ZERO);
+    let (mut inquiry, first) = Inquiry::begin(standing, Duration::ZERO);
     assert_eq!(show(&first), transcript[0]);
     for line in &transcript[1..] {
         let (seconds, rest) = line.split_once(": ").unwrap();
         let (heard, expected) = rest.split_once(" => ").unwrap();
         let now = Duration::from_secs_f64(seconds.parse().unwrap());
-        assert_eq!(show(&inquiry.hear(&config, now, &responses(heard))), expected, "{line}");
+        assert_eq!(show(&inquiry.hear(now, &responses(heard))), expected, "{line}");
     }
 }
 
@@ -200,13 +202,6 @@ fn one_of_two_voters_forces_again_and_keeps_its_revision() {
         );
     }
     play(one_of_two(Force::Spent), &["resume"]);
-}
-
-#[test]
-fn the_gate_omits_the_bump() {
-    let mut config = Config::single("m2", "/data".into(), "m2", "");
-    config.force_bumps_revision = false;
-    assert_eq!(show(&decide(&config, &standing(Force::Twice), None)), "force");
 }
 
 #[test]

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use member::Member;
 use mvcc::HashKv;
 
-use super::{Fingerprint, Status};
-use crate::bootstrap::assessment::standing::Standing;
+use super::{Fingerprint, Response};
 use crate::bootstrap::repair::Identity;
-use crate::bootstrap::{Config, ExistingCluster, FirstContact};
-use crate::decide::{Decided, Spent};
+use crate::bootstrap::{Config, FirstContact};
+use crate::decide::{Decided, Spent, Standing};
 use crate::repair::Quarantine;
+use crate::survey::ExistingCluster;
 
 /// Each variant names the events that can be its result.
 #[derive(Clone, Debug, PartialEq)]
@@ -240,12 +240,6 @@ pub struct Survey {
     /// The peer URLs of the members that have recently tried to open a Raft connection to this process.
     pub callers: Vec<String>,
     pub local: Local,
-}
-
-#[derive(Clone, Debug)]
-pub struct Response {
-    pub url: String,
-    pub status: Status,
 }
 
 /// A verified copy that a donor holds ready.

@@ -6,7 +6,8 @@ use api::ClusterId;
 use member::Member;
 
 use super::{Status, token_hash};
-use crate::bootstrap::{Config, ExistingCluster, derive_ids, formation_of};
+use crate::bootstrap::{Config, derive_ids, formation_of};
+use crate::survey::ExistingCluster;
 
 /// The cluster ID that etcd derives from these flags. It covers the token, and all peer URLs.
 pub(super) fn listing(config: &Config) -> Option<u64> {

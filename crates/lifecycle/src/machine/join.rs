@@ -19,9 +19,10 @@ use super::identity::{self, Context};
 use super::repair::{lack_of_room, room_for};
 use super::transitions::{POLL_INTERVAL, Pending};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response, Survey, Task};
-use crate::bootstrap::{Config, ExistingCluster};
+use crate::bootstrap::Config;
 use crate::join::{Answer, Data, Step, next_step};
 use crate::repair::Quarantine;
+use crate::survey::ExistingCluster;
 
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Listing an object store can cost money, and its result seldom changes.

@@ -16,7 +16,6 @@ mod recheck;
 mod repair;
 mod salvage;
 mod state;
-mod status;
 mod storage;
 mod succession;
 #[cfg(test)]
@@ -24,11 +23,11 @@ mod tests;
 mod transitions;
 mod witness;
 
+use crate::survey::{Response, Status, token_hash};
 pub(crate) use action::Note;
-pub use action::{Action, Damage, End, Entry, Event, Level, Local, Observation, Offer, Part, Response, Survey, Task};
+pub use action::{Action, Damage, End, Entry, Event, Level, Local, Observation, Offer, Part, Survey, Task};
 pub(crate) use fingerprint::Fingerprint;
 pub use salvage::corruption_to_salvage;
 pub use state::{Health, Phase, State};
-pub use status::{Status, reported_members, token_hash};
 pub use storage::{Storage, drop_obsolete_segments};
 pub use transitions::{Lifecycle, Settings};

@@ -6,19 +6,18 @@ use std::time::Duration;
 use super::transitions::{POLL_INTERVAL, Pending};
 use super::{Action, End, Entry, Level, Lifecycle, Phase, Survey, Task};
 use crate::bootstrap::OpenError;
-use crate::bootstrap::assessment::standing::Standing;
-use crate::decide::{Decision, Inquiry};
+use crate::decide::{Decision, Inquiry, Standing};
 use crate::removal::PROBE_INTERVAL;
 use crate::succession::{Verdict, superseded_advice};
 
 impl Lifecycle {
     pub(super) fn inquire(&mut self, standing: Standing) -> Action {
-        let (inquiry, decision) = Inquiry::begin(&self.config, standing, self.now);
+        let (inquiry, decision) = Inquiry::begin(standing, self.now);
         self.follow(Box::new(inquiry), decision, Duration::ZERO)
     }
 
     pub(super) fn inquired(&mut self, mut inquiry: Box<Inquiry>, survey: &Survey) -> Action {
-        let decision = inquiry.hear(&self.config, self.now, &survey.responses);
+        let decision = inquiry.hear(self.now, &survey.responses);
         self.follow(inquiry, decision, POLL_INTERVAL)
     }
 

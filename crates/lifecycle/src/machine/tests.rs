@@ -9,8 +9,9 @@ use member::Member;
 use super::policy::{Refusal, Treatment, treatment};
 use super::*;
 use crate::bootstrap::repair::Identity;
-use crate::bootstrap::{Config, ExistingCluster, FirstContact, derive_ids, formation_of};
+use crate::bootstrap::{Config, FirstContact, derive_ids, formation_of};
 use crate::repair::{Evidence, Quarantine};
+use crate::survey::ExistingCluster;
 
 mod late_volumes;
 mod peers;

@@ -9,11 +9,13 @@ use super::recheck::Recheck;
 use super::repair::Repair;
 use super::salvage::Fallback;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
-use crate::bootstrap::{Config, ExistingCluster, FirstContact, Force, OpenError};
-use crate::decide::{Claim, Inquiry};
+use crate::bootstrap::{Config, FirstContact, OpenError};
+use crate::decide::{Force, Inquiry};
 use crate::join::STABLE_FOR;
 use crate::repair::{Evidence, Quarantine};
 use crate::succession::Verdict;
+use crate::survey::Claim;
+use crate::survey::ExistingCluster;
 
 /// How soon damage is noticed that the reader itself does not report.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -364,13 +366,7 @@ impl Lifecycle {
             return self.ask(next, Action::Stop(End::Failed));
         }
         if !contact.is_confirmed() {
-            let reason = if reports.iter().any(|(_, reported)| reported.cluster_id != contact.cluster()) {
-                "one of them belongs to another cluster; give all the same --initial-cluster and \
-                 --initial-cluster-token, and empty data directories if none has served clients"
-            } else {
-                "too few of them have responded; start them, or check their peer URLs"
-            };
-            self.wait(Level::Info, "waiting for the other initial members", reason.to_owned());
+            self.wait(Level::Info, "waiting for the other initial members", contact.explain(reports));
         }
         self.seek_confirmation(contact)
     }

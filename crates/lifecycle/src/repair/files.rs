@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use world::{DynDisk, OpenMode};
 
 use super::{Evidence, Quarantine};
-use crate::bootstrap::Owner;
 use crate::files::{Content, Name, SideFile, VERSION};
+use crate::owner::Owner;
 
 const ASIDE: &str = "damaged";
 

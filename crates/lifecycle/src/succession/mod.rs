@@ -9,19 +9,22 @@
 //! [`crate::removal::PROBE_INTERVAL`], and passes that to [`Observer::judge`]. It keeps asking, because the
 //! process at an address can change while its response to a connection stays the same.
 
+mod files;
+mod rivals;
 #[cfg(test)]
 mod tests;
-pub(crate) mod verdict;
+mod verdict;
 
 use api::MemberId;
 use member::Member;
 
-use crate::bootstrap::{ExistingCluster, Owner};
-use crate::machine::Status;
+use crate::lineage::Lineage;
+use crate::owner::Owner;
 use crate::removal::{Address, Reception, RemovalDetector};
+use crate::survey::{ExistingCluster, Status};
 
-pub(crate) use crate::bootstrap::lineage::Rivals;
-pub use crate::bootstrap::lineage::{Lineage, LineageFiles, Predecessor};
+pub use files::LineageFiles;
+pub(crate) use rivals::{Recovery, Rivals};
 pub use verdict::Verdict;
 pub(crate) use verdict::superseded_advice;
 

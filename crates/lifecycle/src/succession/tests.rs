@@ -2,6 +2,7 @@ use api::{Birth, ClusterId};
 use member::State;
 
 use super::*;
+use crate::lineage::Predecessor;
 
 const OLD: ClusterId = ClusterId(100);
 const NEW: ClusterId = ClusterId(200);

@@ -7,10 +7,10 @@ use api::{Birth, ClusterId, MemberId};
 use member::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::{ExistingCluster, Owner};
 use crate::files::{Name, VERSION};
-use crate::machine::{Response, Status};
+use crate::owner::Owner;
 use crate::removal::Address;
+use crate::survey::{ExistingCluster, Response, Status};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Named {

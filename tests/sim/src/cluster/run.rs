@@ -332,7 +332,12 @@ impl Cluster {
         self.check_replay(host);
         self.check_intact(host);
         self.schedule(1, Event::Tick(host, incarnation));
+        let reported = self.timeline.last();
+        let has_unreported = self.member_at(host).parts.store.revision() > reported && !self.has_rolled_back;
         self.with_member(host, None, |running, out| {
+            if has_unreported {
+                running.report_changes_after(reported, out)?;
+            }
             running.begin(out);
             Ok(())
         });

@@ -109,6 +109,13 @@ fn one_of_two_voters_keeps_its_revision() {
 }
 
 #[test]
+fn the_feature_gate_omits_the_bump() {
+    let mut config = config(3, 2, Force::Twice);
+    config.force_bumps_revision = false;
+    assert_forced(&open(&survivor(3), &config).unwrap(), 0);
+}
+
+#[test]
 fn a_force_asks_before_it_writes() {
     let disk = survivor(3);
     assert!(matches!(open(&disk, &config(3, 2, Force::Once)), Err(OpenError::Undecided(_))));

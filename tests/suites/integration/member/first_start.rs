@@ -143,8 +143,9 @@ fn a_started_member_is_not_bootstrapped_again() {
     assert!(open(&SimDisk::new(), &config).is_ok());
 }
 
-/// Forces a new cluster on a WAL whose entries 4 to 7 are unapplied, and returns those too. Entry 6 removes the member.
-fn force_with_own_removal(commit: u64) -> (Result<Opened, OpenError>, [raftpb::Entry; 4]) {
+/// Forces a new cluster on a WAL whose entries 4 to 7 are unapplied, and returns those and the whole WAL too.
+/// Entry 6 removes the member.
+fn force_with_own_removal(commit: u64) -> (Result<Opened, OpenError>, [raftpb::Entry; 4], Vec<raftpb::Entry>) {
     let disk = SimDisk::new();
     let mut config = config("m1");
     let mut bootstrapped = open(&disk, &config).expect("bootstraps");
@@ -169,12 +170,20 @@ fn force_with_own_removal(commit: u64) -> (Result<Opened, OpenError>, [raftpb::E
     bootstrapped.wal.sync().expect("syncs");
     drop(bootstrapped);
     config.force = lifecycle::Force::Twice;
-    (open(&disk, &config), entries)
+    let (forced, mut written) = (open(&disk, &config), Vec::new());
+    let mut collect = |found| {
+        if let wal::Found::Entry(entry) = found {
+            written.truncate(entry.index() as usize - 1);
+            written.push(entry);
+        }
+    };
+    wal::salvage(&disk.dyn_disk(), &config.wal_dir(), &mut collect).expect("the WAL is readable");
+    (forced, entries, written)
 }
 
 #[test]
 fn a_forced_cluster_does_not_undo_a_committed_removal() {
-    let (forced, _) = force_with_own_removal(6);
+    let (forced, ..) = force_with_own_removal(6);
     assert!(matches!(forced, Err(OpenError::Removed(_))));
 }
 
@@ -182,9 +191,10 @@ fn a_forced_cluster_does_not_undo_a_committed_removal() {
 /// those after it.
 #[test]
 fn a_forced_cluster_keeps_the_entries_before_an_uncommitted_removal() {
-    let (forced, entries) = force_with_own_removal(4);
+    let (forced, entries, written) = force_with_own_removal(4);
     let forced = forced.expect("forces a new cluster");
-    let kept = &forced.start.entries[3..];
+    assert_eq!(forced.start.snapshot.0.0, 8, "the new birth follows the removals");
+    let kept = &written[3..];
     assert_eq!(kept[..2], entries[..2]);
     let changes = kept[2..].iter().map(|entry| (entry.index(), entry.r#type));
     assert_eq!(changes.collect::<Vec<_>>(), [(6, Some(1)), (7, Some(1))], "the others' removals");

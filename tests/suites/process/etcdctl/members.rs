@@ -9,7 +9,7 @@ use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configur
 use testkit::member::{Member, MemberSpec, Signal};
 use testkit::ports::free_port;
 use testkit::requests::{gofail, http};
-use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
+use testkit::wait::{ensure, until, wait_for_log};
 
 use super::{begin, etcdctl, run};
 
@@ -182,7 +182,9 @@ async fn a_member_that_alone_was_restored_returns_by_the_printed_command() {
     };
     let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
     etcdutl::restore(&disk, &restore, etcdutl::log_nowhere).unwrap();
-    assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    cluster.restart(0);
+    crate::auto_join::wait_for_line(&cluster, 0, "knows it from before that").await;
+    cluster.kill(0);
 
     let log = cluster.log(0);
     let command = log

@@ -141,7 +141,7 @@ fn a_cluster_with_a_higher_revision_is_offered_with_all_its_directories() {
         cluster.recover(&[0]).unwrap();
         fs::rename(cluster.temp.path().join("new"), cluster.dir(member)).unwrap();
         // Members that were added later have no lineage.
-        fs::remove_file(cluster.dir(member).join("member/predecessor.new")).unwrap();
+        fs::remove_file(cluster.dir(member).join("member/predecessor")).unwrap();
     }
     let command = format!("--data-dir={} --compare={} ", cluster.dir(3).display(), cluster.dir(4).display());
     assert_refused(cluster.recover(&[1, 3, 2, 4]), &["may be the later one", &command]);
@@ -201,7 +201,7 @@ fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
     cluster.put(5, 9);
     // Only the WAL is left, as on a separate disk.
     fs::remove_dir_all(cluster.dir(5).join("member/snap")).unwrap();
-    fs::remove_file(cluster.dir(5).join("member/predecessor.new")).unwrap();
+    fs::remove_file(cluster.dir(5).join("member/predecessor")).unwrap();
     assert_refused(cluster.recover(&[5]), &["add --compare for every directory"]);
     assert_refused(cluster.recover(&[5, 0]), &["do not reproduce"]);
     let other_bump = Recover {

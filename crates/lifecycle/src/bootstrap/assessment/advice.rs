@@ -8,21 +8,7 @@ use world::DynDisk;
 use super::Overview;
 use crate::bootstrap::{Config, OpenError};
 use crate::repair::{Evidence, Quarantine};
-
-/// Quotes a word for a POSIX shell, if it needs that.
-pub fn shell_word(word: impl std::fmt::Display) -> String {
-    let word = word.to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word,
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
-}
-
-/// The operator's working directory is not the member's.
-fn shell_path(path: &Path) -> String {
-    shell_word(std::path::absolute(path).as_deref().unwrap_or(path).display())
-}
+use crate::shell::{shell_path, shell_word};
 
 /// Makes a stopped member, and the tools, take the database as it is.
 pub fn accept_command(data_dir: &Path) -> String {

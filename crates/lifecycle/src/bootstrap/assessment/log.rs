@@ -21,7 +21,7 @@ pub struct EntryId {
 }
 
 impl EntryId {
-    pub(super) fn of(entry: &Entry) -> EntryId {
+    fn of(entry: &Entry) -> EntryId {
         EntryId {
             term: entry.term(),
             index: entry.index(),

@@ -12,7 +12,7 @@ mod advice;
 mod base;
 mod log;
 mod plan;
-pub(crate) mod standing;
+pub(super) mod standing;
 pub(super) mod start;
 
 use api::MemberId;
@@ -21,10 +21,10 @@ use wal::{snap, v2store};
 use world::DynDisk;
 
 use super::database::{self, Database};
-use super::{Config, OpenError, damage, force, lineage, owner, v2, wal_scan};
+use super::{Config, OpenError, damage, force, v2, wal_scan};
 use crate::repair::Evidence;
 
-pub use advice::{accept_command, shell_word, unused_path};
+pub use advice::{accept_command, unused_path};
 pub(crate) use advice::{quarantine_advice, without_data};
 pub use base::{Base, Source};
 pub use log::Run;
@@ -70,7 +70,7 @@ impl Overview {
             log,
             members,
             has_recent_members,
-            is_superseded: lineage::LineageFiles::new(disk, &config.member_dir())
+            is_superseded: crate::succession::LineageFiles::new(disk, &config.member_dir())
                 .is_superseded()
                 .map_err(config.disk_error())?,
         })
@@ -139,7 +139,7 @@ impl Assessment {
             // A recovery may use a database from before a force, as far as the WAL continues it.
             let owners = &overview.log.owners;
             if !owners.is_empty() && owners.iter().all(|owner| owner.disowns(stored.origin)) {
-                return owner::refuse_mixture(config);
+                return start::refuse_mixture(config);
             }
             start::check_same_cluster(config, &overview.log, &stored.members)?;
         }

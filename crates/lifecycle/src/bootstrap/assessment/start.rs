@@ -7,9 +7,8 @@ use world::DynDisk;
 use super::base::{PREDATES_RESTORE, predates_restore};
 use super::log::Log;
 use crate::bootstrap::database::{Database, exists, is_nonempty};
-use crate::bootstrap::owner::refuse_mixture;
 use crate::bootstrap::wal_scan::{WalScan, named_snapshot};
-use crate::bootstrap::{Config, OpenError, Opened, Owner, create, lost, replay, second_wal};
+use crate::bootstrap::{Config, OpenError, Opened, create, lost, owner_of, refuse, replay, second_wal};
 use crate::repair::Evidence;
 
 /// The database that the WAL continues.
@@ -45,7 +44,7 @@ pub(in crate::bootstrap) fn examine(
     };
     // This too comes before any finding of damage.
     let origin = stored.as_ref().and_then(|stored| stored.backend.origin());
-    if Owner::decode(scan.scanned.content()?.metadata)?.disowns(origin) {
+    if owner_of(scan.scanned.content()?.metadata)?.disowns(origin) {
         return refuse_mixture(config);
     }
     let index = scan.snapshot.index();
@@ -137,7 +136,7 @@ fn open_received(file: &DatabaseFile, applied: u64, index: u64) -> Result<Databa
 /// Fails if the WAL has lost entries, or cannot be replayed.
 fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&Database>) -> Result<(), OpenError> {
     let log = scan.scanned.content()?;
-    let member = Owner::decode(log.metadata)?.member;
+    let member = owner_of(log.metadata)?.member;
     let applied = database.map_or(0, |database| database.backend.consistent_index().0);
     let last = log.entries.last().map_or(scan.snapshot.index(), |entry| entry.index());
     let require = |index: u64, proof: String| {
@@ -188,6 +187,15 @@ pub(super) fn check_same_cluster(config: &Config, log: &Log, stored: &State) -> 
         return Ok(());
     }
     refuse_mixture(config)
+}
+
+pub(super) fn refuse_mixture<T>(config: &Config) -> Result<T, OpenError> {
+    refuse(format!(
+        "{} and the WAL in {} belong to different clusters; one may be from before a restore or a force. Move the one \
+         that you do not want away, and put the other's counterpart back if it still exists",
+        config.db_path().display(),
+        config.wal_dir().display()
+    ))
 }
 
 /// A warning if a `.snap` file shows that this member once had later entries. That is no reason to refuse: an operator

@@ -32,7 +32,7 @@ impl ApplyActor {
         ApplyActor {
             queue: VecDeque::new(),
             is_busy: false,
-            changes: watch_changes(store),
+            changes: watch_changes(store, store.revision()),
         }
     }
 
@@ -41,13 +41,13 @@ impl ApplyActor {
     }
 }
 
-/// Watches all keys from the next revision on.
-fn watch_changes(store: &Store) -> WatchStream {
+/// Watches all keys for the revisions that follow `after`.
+fn watch_changes(store: &Store, after: i64) -> WatchStream {
     let stream = store.watch_hub().open_stream(Arc::new(|| ()));
     let create = WatchCreateRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
-        start_revision: store.revision() + 1,
+        start_revision: after + 1,
         ..Default::default()
     };
     stream.handle(WatchRequest {
@@ -185,6 +185,12 @@ impl Incarnation {
         Ok(())
     }
 
+    /// A force applies entries before the member runs, so it has revisions beyond the last one that was reported.
+    pub(crate) fn report_changes_after(&mut self, revision: i64, out: &mut Output) -> Result<(), Stop> {
+        self.apply.changes = watch_changes(&self.parts.store, revision);
+        self.report_changes(out)
+    }
+
     fn report_changes(&mut self, out: &mut Output) -> Result<(), Stop> {
         let mut responses = Vec::new();
         let store = &self.parts.store;
@@ -200,7 +206,7 @@ impl Incarnation {
             if response.canceled {
                 // An installed snapshot was compacted past this watch. Other members have reported the skipped
                 // revisions.
-                self.apply.changes = watch_changes(store);
+                self.apply.changes = watch_changes(store, store.revision());
                 out.reached.push("a compaction cancelled a watch");
                 continue;
             }

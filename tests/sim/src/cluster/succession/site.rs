@@ -140,7 +140,7 @@ impl Site {
         let Err(OpenError::Undecided(standing)) = trial else {
             return Ok(Start::Running);
         };
-        let (mut inquiry, mut decision) = Inquiry::begin(config, *standing, Duration::ZERO);
+        let (mut inquiry, mut decision) = Inquiry::begin(*standing, Duration::ZERO);
         for round in 1..100 {
             match decision {
                 Decision::Start(course) => {
@@ -155,7 +155,7 @@ impl Site {
                         })
                     };
                     let responses: Vec<Response> = urls.into_iter().filter_map(respond).collect();
-                    decision = inquiry.hear(config, round * Duration::from_micros(ROUND), &responses);
+                    decision = inquiry.hear(round * Duration::from_micros(ROUND), &responses);
                 }
                 Decision::Superseded(_) => return Ok(Start::Superseded),
                 Decision::Refuse { spent, .. } => {

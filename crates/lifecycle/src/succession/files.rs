@@ -7,11 +7,10 @@ use api::{ClusterId, MemberId};
 use member::Member;
 use world::DynDisk;
 
-use super::{Lineage, Predecessor, Rivals};
-use crate::bootstrap::Owner;
-use crate::bootstrap::assessment::standing::Recovery;
+use super::{Recovery, Rivals, Verdict};
 use crate::files::{Content, Name, SideFile};
-use crate::succession::Verdict;
+use crate::lineage::{Lineage, Predecessor};
+use crate::owner::Owner;
 
 /// The files of one member that concern a succession.
 #[derive(Clone)]

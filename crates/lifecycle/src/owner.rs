@@ -8,9 +8,6 @@ use backend::{Backend, Origin};
 use prost::Message;
 use world::DynDisk;
 
-use super::{Config, OpenError, lost, refuse};
-use crate::repair::Evidence;
-
 /// etcd's WAL metadata, with a field that etcd skips.
 #[derive(Clone, PartialEq, Message)]
 struct Metadata {
@@ -31,15 +28,13 @@ pub struct Owner {
 }
 
 impl Owner {
-    pub(crate) fn decode(metadata: &[u8]) -> Result<Owner, OpenError> {
-        match Metadata::decode(metadata) {
-            Ok(metadata) => Ok(Owner {
-                member: MemberId(metadata.member()),
-                cluster: ClusterId(metadata.cluster()),
-                birth: metadata.birth.map(Birth),
-            }),
-            Err(error) => lost(Evidence::Wal, format!("WAL metadata: {error}")),
-        }
+    pub(crate) fn decode(metadata: &[u8]) -> Result<Owner, prost::DecodeError> {
+        let metadata = Metadata::decode(metadata)?;
+        Ok(Owner {
+            member: MemberId(metadata.member()),
+            cluster: ClusterId(metadata.cluster()),
+            birth: metadata.birth.map(Birth),
+        })
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
@@ -76,7 +71,7 @@ impl Owner {
 
     /// The member that starts on this WAL and database. etcd and earlier releases copy the WAL's label to each new
     /// segment, but erase the database's. So only that one shows whether the label is still valid.
-    pub(super) fn with_database(self, database: &Backend) -> Owner {
+    pub(crate) fn with_database(self, database: &Backend) -> Owner {
         if database.consistent_index().0 == 0 {
             return self;
         }
@@ -85,13 +80,4 @@ impl Owner {
             ..self
         }
     }
-}
-
-pub(super) fn refuse_mixture<T>(config: &Config) -> Result<T, OpenError> {
-    refuse(format!(
-        "{} and the WAL in {} belong to different clusters; one may be from before a restore or a force. Move the one \
-         that you do not want away, and put the other's counterpart back if it still exists",
-        config.db_path().display(),
-        config.wal_dir().display()
-    ))
 }

@@ -1,11 +1,87 @@
-//! The one message in which a process tells its peers who it is, and in which state.
+//! What a process learns about the one at a peer URL, however it has asked.
 
-use api::MemberId;
+use std::fmt;
+
+use api::{Birth, ClusterId, MemberId};
 use member::{Cluster, Member, Progress};
 
-use crate::bootstrap::ExistingCluster;
-use crate::decide::Claim;
-use crate::succession::Lineage;
+use crate::lineage::Lineage;
+
+#[derive(Clone, Debug)]
+pub struct Response {
+    pub url: String,
+    pub status: Status,
+}
+
+/// A process is about to replace its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// Its ID in that cluster.
+    pub member: MemberId,
+    /// The term and the index of its last entry.
+    pub last: (u64, u64),
+}
+
+/// A running member's `/members` response. The driver fetches it before it opens a member that has no WAL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExistingCluster {
+    /// From the `X-Etcd-Cluster-ID` header.
+    pub cluster_id: ClusterId,
+    pub birth: Option<Birth>,
+    /// Peer URLs are compared as strings. The driver replaces a URL that resolves to one in `--initial-cluster` with
+    /// that spelling.
+    pub members: Vec<Member>,
+    /// The responding member's Raft log begins at a restored snapshot. Its first entries equal those of a new cluster, so
+    /// Raft would never send that snapshot to an empty initial member.
+    pub is_restored: bool,
+}
+
+impl ExistingCluster {
+    /// Whether a member was added at these peer URLs, and has not started. Initial members have names from the beginning.
+    pub fn awaits(&self, peer_urls: &[String]) -> bool {
+        self.members
+            .iter()
+            .any(|member| !member.is_started() && difference(&member.peer_urls, peer_urls).is_none())
+    }
+}
+
+/// The format that etcd uses in its error messages.
+impl fmt::Display for ExistingCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{{ClusterID:{} Members:[", self.cluster_id)?;
+        for (i, member) in self.members.iter().enumerate() {
+            let space = if i > 0 { " " } else { "" };
+            let id = member.id();
+            let peer_urls = member.peer_urls.join(" ");
+            let client_urls = member.client_urls.join(" ");
+            let learner = member.is_learner;
+            let name = &member.name;
+            write!(
+                f,
+                "{space}&{{ID:{id} RaftAttributes:{{PeerURLs:[{peer_urls}] IsLearner:{learner}}} \
+                 Attributes:{{Name:{name} ClientURLs:[{client_urls}]}}}}"
+            )?;
+        }
+        f.write_str("] RemovedMemberIDs:[]}")
+    }
+}
+
+/// etcd's description of how two lists of URLs differ; `None` if they are equal in any order.
+pub(crate) fn difference(a: &[String], b: &[String]) -> Option<String> {
+    let sorted = |urls: &[String]| {
+        let mut urls = urls.to_vec();
+        urls.sort();
+        urls
+    };
+    let a = sorted(a);
+    let b = sorted(b);
+    if a.len() != b.len() {
+        let list = |urls: &[String]| urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ");
+        return Some(format!("len([{}]) != len([{}])", list(&a), list(&b)));
+    }
+    let (a, b) = a.iter().zip(&b).find(|(a, b)| a != b)?;
+    Some(format!("resolved urls: {a:?} != {b:?}"))
+}
 
 /// What a process says about itself at its peer URL. For etcd, the driver fills in what its other
 /// endpoints show.
@@ -13,7 +89,7 @@ use crate::succession::Lineage;
 pub struct Status {
     /// Its `--name`; empty if unknown.
     pub name: String,
-    /// [`super::State::name`]; empty if unknown.
+    /// [`crate::State::name`]; empty if unknown.
     pub state: String,
     /// Why it waits; empty if it does not. It never names a key.
     pub reason: String,

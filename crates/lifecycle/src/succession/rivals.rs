@@ -1,0 +1,57 @@
+//! The members that a successor must find without a leader.
+
+use api::{ClusterId, MemberId};
+use member::Member;
+
+use crate::lineage::{Abandoned, Predecessor};
+use crate::owner::Owner;
+use crate::survey::Status;
+
+/// What the result of `etcdutl recover` knows about its rivals.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Recovery {
+    Of(Rivals),
+    /// An earlier start has found a leader among the rivals.
+    Refused,
+    /// Why the rivals are unknown.
+    Unreadable(String),
+}
+
+/// The members that must have no leader when a successor first starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rivals {
+    pub cluster: Option<ClusterId>,
+    /// The successor's ID among them.
+    pub former: MemberId,
+    /// The recovered member's new ID. An earlier recovery from the same data has given it the same one.
+    pub successor: Option<MemberId>,
+    pub members: Vec<Abandoned>,
+}
+
+impl Rivals {
+    pub(crate) fn of_forced(owner: Owner, others: &[Member]) -> Rivals {
+        Rivals {
+            cluster: Some(owner.cluster),
+            former: owner.member,
+            successor: None,
+            members: others.iter().map(Abandoned::from).collect(),
+        }
+    }
+
+    pub(crate) fn has(&self, id: MemberId) -> bool {
+        self.members.iter().any(|member| member.id == id.0)
+    }
+
+    /// Whether the member at one of their URLs belongs to the predecessor, or to another cluster that has replaced it.
+    pub(crate) fn include(&self, status: &Status) -> bool {
+        let Some(found) = &status.cluster else { return false };
+        // A restore keeps the members' IDs.
+        let has_rival = found.members.iter().any(|member| self.has(member.id()));
+        // The sibling's own ID is unknown here if it was recovered from before its replacement.
+        let is_rival = |id: u64| self.has(MemberId(id));
+        let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
+        let is_sibling = status.lineage.iter().any(|lineage| lineage.predecessors.iter().any(is_shared));
+        let is_twin = found.members.iter().any(|member| Some(member.id()) == self.successor);
+        Some(found.cluster_id) == self.cluster || has_rival || is_sibling || is_twin
+    }
+}
