@@ -68,6 +68,7 @@ fn root_cause(mut cause: &(dyn Error + 'static)) -> io::Error {
     }
     match cause.downcast_ref::<io::Error>() {
         Some(cause) if let Some(number) = cause.raw_os_error() => io::Error::from_raw_os_error(number),
+        Some(cause) if crate::NameRejected::is_cause_of(cause) => io::Error::new(cause.kind(), crate::NameRejected),
         Some(cause) => io::Error::new(cause.kind(), crate::connect::reason(cause)),
         None => io::Error::other(cause.to_string()),
     }

@@ -15,8 +15,8 @@ pub use net::keep_alive::enable_keep_alive;
 pub use net::{ProxyUse, connect, names_of, resolve, set_notice_handler};
 pub use tls::reloading::{FileStamp, ReloadingPair};
 pub use tls::{
-    Authorities, CertVerifier, CertificateFault, ClientConfig, FileError, InsecureServerVerifier, Rule, TlsFiles,
-    io_reason, server_name,
+    Authorities, CertVerifier, CertificateFault, ClientConfig, FileError, InsecureServerVerifier, NameRejected, Rule,
+    TlsFiles, io_reason, server_name,
 };
 
 pub type BoxFuture<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;

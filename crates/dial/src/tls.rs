@@ -12,7 +12,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 
-pub use errors::{CertificateFault, io_reason};
+pub use errors::{CertificateFault, NameRejected, io_reason};
 pub use roots::Authorities;
 pub use verifier::{CertVerifier, InsecureServerVerifier, Rule};
 

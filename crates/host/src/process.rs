@@ -12,20 +12,24 @@ pub const FILES_FOR_PEERS: u64 = 50;
 /// The reserved file descriptors for connections to the metrics listeners, which use no others.
 pub const FILES_FOR_METRICS: u64 = 32;
 
-/// Sends `READY=1` to systemd. Returns `Ok(false)` if `NOTIFY_SOCKET` is unset or empty.
+const MAX_STATUS_CHARS: usize = 1000;
+
+/// Sends `READY=1` to systemd, and clears the status. Returns `Ok(false)` if `NOTIFY_SOCKET` is unset or empty.
 ///
 /// # Errors
 /// The socket cannot be written to.
 pub fn notify_ready() -> io::Result<bool> {
-    notify_manager(b"READY=1\n")
+    notify_manager(b"READY=1\nSTATUS=\n")
 }
 
-/// Asks systemd to wait at least this much longer for the startup. Returns as [`notify_ready`].
+/// Asks systemd to wait at least this much longer for the startup, and to show `status`. Returns as [`notify_ready`].
 ///
 /// # Errors
 /// As [`notify_ready`].
-pub fn extend_start_timeout(time: std::time::Duration) -> io::Result<bool> {
-    notify_manager(format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()).as_bytes())
+pub fn extend_start_timeout(time: std::time::Duration, status: &str) -> io::Result<bool> {
+    // A peer's text must not add an assignment, nor exceed what systemd reads of a message.
+    let status: String = status.chars().filter(|it| !it.is_control()).take(MAX_STATUS_CHARS).collect();
+    notify_manager(format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}\n", time.as_micros()).as_bytes())
 }
 
 fn notify_manager(message: &[u8]) -> io::Result<bool> {

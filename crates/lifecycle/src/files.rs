@@ -27,6 +27,8 @@ pub(crate) enum Name {
     Repaired,
     Replacing,
     Unconfirmed,
+    /// An installer allows one founding.
+    Ticket,
 }
 
 impl Name {
@@ -45,6 +47,7 @@ impl Name {
             Name::Repaired => "damaged/repaired",
             Name::Replacing => "replacing",
             Name::Unconfirmed => "unconfirmed",
+            Name::Ticket => "ticket",
         }
     }
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use api::MemberId;
 use member::Member;
 
-use crate::bootstrap::{Config, derive_ids};
+use crate::bootstrap::{Config, derive_ids, is_late};
 use crate::repair::{Obstacle, is_repeat};
+use crate::shell::shell_path;
 use crate::survey::ExistingCluster;
 
 /// How long a learner must keep up before it asks for its promotion.
@@ -35,14 +36,20 @@ pub(crate) enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Data {
     None,
-    Unusable { since_last_repair: Option<Duration> },
+    /// There is none, but other files show that there was.
+    Leftovers,
+    Unusable {
+        since_last_repair: Option<Duration>,
+    },
 }
 
 /// The next step of a member without usable data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Start as an initial member. If `is_first`, no peer has yet, and the backup must hold no history.
-    Form { is_first: bool },
+    /// Start as an initial member of a new cluster, if the backup holds no history. If `is_first`, no peer has yet.
+    Found { is_first: bool },
+    /// Start as an initial member of a cluster that has formed without it.
+    Follow,
     /// Start as the unstarted member that this cluster lists at the peer URL.
     Start(ExistingCluster),
     /// Ask this cluster's leader for admission.
@@ -70,7 +77,7 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     {
         return Step::Wait(Obstacle::Repeated.to_string());
     }
-    let ids = derive_ids(config).ok().filter(|_| data == Data::None);
+    let ids = derive_ids(config).ok().filter(|_| !matches!(data, Data::Unusable { .. }));
     let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
     let quorum = |cluster: &ExistingCluster| cluster.members.iter().filter(|member| !member.is_learner).count() / 2 + 1;
     let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
@@ -93,16 +100,12 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
         });
         // If this initial member has not run, the cluster has had a quorum without it.
         let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !member.has_run();
-        let is_late = current.is_some_and(|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected));
+        let follows = current.is_some_and(|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected));
         let cluster = current.unwrap_or(running).clone();
-        return if is_awaited {
+        return if is_awaited || (ids.is_some() && current.is_some_and(|cluster| is_late(config, cluster))) {
             Step::Start(cluster)
-        } else if is_late && !is_restored {
-            if config.join_existing {
-                Step::Start(cluster)
-            } else {
-                Step::Form { is_first: false }
-            }
+        } else if follows && !is_restored && !config.join_existing {
+            Step::Follow
         } else {
             Step::Ask(cluster)
         };
@@ -112,28 +115,46 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
         .filter(|(_, answer)| *answer == Answer::Silent)
         .map(|(name, _)| &name[..])
         .collect();
-    Step::Wait(if data != Data::None {
+    Step::Wait(if matches!(data, Data::Unusable { .. }) {
         "this member's data is unusable, and no running cluster responds".to_owned()
     } else if is_restored {
         "the other members were restored from a snapshot; restore it for this member too, or let them elect a leader"
             .to_owned()
     } else if config.join_existing {
-        "no running cluster responds, and --initial-cluster-state is existing".to_owned()
+        "no running cluster responds, and --initial-cluster-state is existing. Mount this member's volume, or start the \
+         other members. Only to begin a new, empty cluster: run install.sh --new-cluster on each host, or start each \
+         member once with --initial-cluster-state=new"
+            .to_owned()
+    } else if data == Data::Leftovers {
+        format!(
+            "no running cluster responds, and other files show that this member has had data. Put its database and WAL \
+             back, or restore a snapshot. Only to begin a new, empty cluster: move {} aside",
+            shell_path(&config.member_dir())
+        )
     } else if !silent.is_empty() {
         format!(
             "no running cluster responds, and these members may have data: {}; start them, or check the peer URLs and \
-             peer certificates",
-            silent.join(", ")
+             peer certificates. {}",
+            silent.join(", "),
+            without_them(config)
         )
     } else if !clusters.clone().all(is_ours) {
         "the other members form a cluster with another --initial-cluster or --initial-cluster-token".to_owned()
     } else if clusters.clone().any(|cluster| clusters.clone().count() >= quorum(cluster)) {
         "the other members have not elected a leader yet".to_owned()
     } else {
-        return Step::Form {
+        return Step::Found {
             is_first: clusters.count() == 0,
         };
     })
+}
+
+fn without_them(config: &Config) -> &'static str {
+    if config.auto_join {
+        "Only if they have never run and cannot start: remove them from --initial-cluster on all members"
+    } else {
+        "Only if they have never run and cannot start: start the other members once with --strict-bootstrap=false"
+    }
 }
 
 /// The leader's next step for an applicant.
@@ -230,7 +251,8 @@ mod tests {
     fn step(data: Data, b: &Answer, c: &Answer) -> String {
         let step = next_step(&config(), data, &[("b".to_owned(), b.clone()), ("c".to_owned(), c.clone())]);
         match step {
-            Step::Form { is_first } => format!("form {is_first}"),
+            Step::Found { is_first } => format!("form {is_first}"),
+            Step::Follow => "follow".to_owned(),
             Step::Start(_) => "start".to_owned(),
             Step::Ask(_) => "ask".to_owned(),
             Step::Wait(_) => "wait".to_owned(),
@@ -282,7 +304,7 @@ mod tests {
             (empty, silent, "wait", "wait"),
             (&forming, empty, "form false", "wait"),
             (&forming, silent, "wait", "wait"),
-            (&current(&formed), silent, "form false", "ask"),
+            (&current(&formed), silent, "follow", "ask"),
             (&formed, silent, "ask", "ask"),
             (&formed, &running, "ask", "ask"),
             (empty, &running, "ask", "ask"),
@@ -302,6 +324,9 @@ mod tests {
         ] {
             assert_eq!(step(Data::None, b, c), without_data, "{b:?} {c:?}");
             assert_eq!(step(Data::Unusable { since_last_repair: None }, b, c), with_data, "{b:?} {c:?}");
+        }
+        for (b, with_leftovers) in [(empty, "wait"), (&forming, "wait"), (&current(&awaiting), "start")] {
+            assert_eq!(step(Data::Leftovers, b, empty), with_leftovers, "{b:?}");
         }
         let since_last_repair = Some(HOUR);
         assert_eq!(step(Data::Unusable { since_last_repair }, &running, &running), "wait");

@@ -36,8 +36,8 @@ pub use join::{Admissions, Admit};
 pub use lineage::{Lineage, Predecessor};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};
 pub use machine::{
-    Action, Damage, End, Entry, Event, Health, Level, Lifecycle, Local, Observation, Offer, Part, Phase, Settings,
-    State, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments,
+    Action, Damage, End, Entry, Event, Failure, Health, Level, Lifecycle, Local, Observation, Offer, Part, Phase,
+    Settings, State, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments,
 };
 pub use owner::Owner;
 pub use recheck::{Recheck, RecheckStep};

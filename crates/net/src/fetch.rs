@@ -31,6 +31,9 @@ pub enum CallError {
     /// The connection could not be established, or it failed.
     #[error("{0}")]
     Connection(String),
+    /// The peer's certificate is valid, but has none of the allowed names.
+    #[error("{0}")]
+    NameRejected(String),
     #[error("context deadline exceeded")]
     TimedOut,
     /// The response is invalid or too large, or the request's path is invalid.
@@ -123,9 +126,14 @@ impl Client {
             .entry(url.to_string())
             .or_insert_with(|| self.new_pool(url))
             .clone();
-        pool.send(request(url, call)?)
-            .await
-            .map_err(|error| CallError::Connection(format!("{url}: {}", failure_reason(&error.into()))))
+        pool.send(request(url, call)?).await.map_err(|error| {
+            let error = io::Error::from(error);
+            let text = format!("{url}: {}", failure_reason(&error));
+            match error.get_ref() {
+                Some(cause) if cause.is::<dial::NameRejected>() => CallError::NameRejected(text),
+                _ => CallError::Connection(text),
+            }
+        })
     }
 
     fn new_pool(&self, url: &Url) -> Arc<Pool<Body>> {

@@ -1,6 +1,5 @@
 //! The handle of a running member.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use std::time::Duration;
 use config::Prepared;
 use host::{AbortOnPanic, ThreadGroup};
 use parking_lot::Mutex;
-use service::{RunError, Stage, run_member};
+use service::{Delay, RunError, Stage, run_member};
 use tokio::sync::{oneshot, watch};
 
 use crate::{Config, Error};
@@ -30,7 +29,7 @@ pub struct Server {
     /// Closes when the member's threads have exited.
     phase: watch::Receiver<Phase>,
     failure: Arc<Mutex<Option<RunError>>>,
-    is_healing: Arc<AtomicBool>,
+    delay: Arc<Delay>,
     /// The member stops when this is dropped.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), Vec<String>>>>,
@@ -60,12 +59,12 @@ impl Server {
         let (listening, is_listening) = mpsc::channel();
         let failure = Arc::new(Mutex::new(None));
         let failed = failure.clone();
-        let is_healing = Arc::new(AtomicBool::new(false));
-        let heals = is_healing.clone();
+        let delay = Arc::new(Delay::default());
+        let delayed = delay.clone();
         let run = move || {
             let _abort = AbortOnPanic;
             let threads = ThreadGroup::enter();
-            run_member(&prepared, async { drop(stopped.await) }, &heals, |stage| match stage {
+            run_member(&prepared, async { drop(stopped.await) }, &delayed, |stage| match stage {
                 Stage::Listening => drop(listening.send(())),
                 Stage::Ready => drop(phases.send_replace(Phase::Ready)),
                 Stage::Stopped(result) => {
@@ -79,7 +78,7 @@ impl Server {
             client_urls,
             phase,
             failure,
-            is_healing,
+            delay,
             stop: Some(stop),
             thread: Some(std::thread::Builder::new().name("member".to_owned()).spawn(run)?),
             resources: None,
@@ -90,10 +89,10 @@ impl Server {
         }
     }
 
-    /// For the `etcd` binary: whether this start has needed a repair or a join.
+    /// For the `etcd` binary: see [`Delay`].
     #[doc(hidden)]
-    pub fn is_healing(&self) -> bool {
-        self.is_healing.load(Ordering::Relaxed)
+    pub fn delay(&self) -> Option<String> {
+        self.delay.lock().clone()
     }
 
     /// The advertised client URLs.

@@ -67,8 +67,8 @@ async fn wait_ready(server: &Server) -> bool {
         if let Ok(ready) = tokio::time::timeout(EXTENSION_INTERVAL, server.ready()).await {
             return ready.is_ok();
         }
-        if server.is_healing()
-            && let Err(error) = host::extend_start_timeout(EXTENSION)
+        if let Some(reason) = server.delay()
+            && let Err(error) = host::extend_start_timeout(EXTENSION, &reason)
             && !std::mem::replace(&mut has_warned, true)
         {
             log::warn("failed to extend systemd's start timeout", &[error_field(&error)]);

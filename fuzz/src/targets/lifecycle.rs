@@ -49,6 +49,8 @@ const LOCAL: Local = Local {
     since_last_repair: None,
     is_replacing: false,
     has_verdict: false,
+    has_ticket: false,
+    has_leftovers: false,
 };
 
 fn config(name: &str) -> Config {
@@ -308,6 +310,7 @@ impl Driver {
             }
         }
         Survey {
+            failures: Vec::new(),
             responses: self.responses.iter().filter(|it| urls.contains(&it.url)).cloned().collect(),
             callers: self.callers.clone(),
             local: LOCAL,

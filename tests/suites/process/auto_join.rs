@@ -198,9 +198,15 @@ async fn a_waiting_member_asks_systemd_for_more_time() {
     socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     cluster.specs[0].shell = Some(format!("export NOTIFY_SOCKET='{}'", path.display()));
     cluster.restart(0);
-    let mut message = [0; 256];
-    let len = socket.recv(&mut message).expect("a message comes");
-    assert!(message[..len].starts_with(b"EXTEND_TIMEOUT_USEC="), "{:?}", &message[..len]);
+    let mut message = [0; 4096];
+    while !String::from_utf8_lossy(&message).contains("these members may have data: m1, m2;") {
+        socket.recv(&mut message).expect("a message comes");
+        assert!(
+            message.starts_with(b"EXTEND_TIMEOUT_USEC="),
+            "{}",
+            String::from_utf8_lossy(&message)
+        );
+    }
 }
 
 #[tokio::test]

@@ -126,8 +126,9 @@ fn notifies_systemd_when_ready() {
     spec.shell = Some(format!("export NOTIFY_SOCKET='{}'", path.display()));
     let member = spec.spawn();
     let mut message = [0; 256];
-    let len = socket.recv(&mut message).expect("a message comes");
-    assert_eq!(&message[..len], b"READY=1\n");
+    while !message.starts_with(b"READY=1\n") {
+        socket.recv(&mut message).expect("a message comes");
+    }
     assert!(
         http(&member.endpoint, "GET /readyz HTTP/1.1").is_some_and(|response| response.starts_with("HTTP/1.1 200")),
         "ready, but not serving"

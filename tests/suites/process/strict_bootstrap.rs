@@ -9,7 +9,7 @@ use crate::client_failover::client_of;
 
 async fn with_a_key(dir: &std::path::Path) -> Cluster {
     // After a kill, only the WAL shows that the members have run.
-    let cluster = Cluster::start_with(dir, None, &[("strict-bootstrap", "true"), ("backend-batch-interval", "1h")]);
+    let cluster = Cluster::start_with(dir, None, &[("backend-batch-interval", "1h")]);
     for index in [0, 1, 2, 2] {
         cluster.put(index, "key", "value").await;
     }
@@ -17,11 +17,16 @@ async fn with_a_key(dir: &std::path::Path) -> Cluster {
 }
 
 fn strict(dir: &std::path::Path, listed: &[usize]) -> Cluster {
-    configured(
-        dir,
-        listed,
-        &[("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())],
-    )
+    configured(dir, listed, &[("auto-join", "false".to_owned())])
+}
+
+fn owner(cluster: &Cluster, index: usize) -> lifecycle::Owner {
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    lifecycle::Owner::of_wal(&disk, &cluster.specs[index].data.join("member/wal")).unwrap()
+}
+
+fn add_flag(cluster: &mut Cluster, index: usize, flag: &str) {
+    cluster.specs[index].arguments.as_mut().unwrap().push(flag.to_owned());
 }
 
 fn erase(cluster: &mut Cluster, index: usize) {
@@ -106,16 +111,78 @@ async fn an_added_voter_that_no_quorum_confirms_waits_for_the_operator() {
 }
 
 #[tokio::test]
-async fn settings_that_form_a_second_cluster_give_it_another_id() {
+async fn a_single_member_keeps_the_ids_that_etcd_derives_and_gets_a_new_birth() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut cluster, mut ids) = (strict(dir.path(), &[1]), Vec::new());
-    for _ in 0..2 {
+    let (mut cluster, mut owners) = (strict(dir.path(), &[1]), Vec::new());
+    for is_strict in [true, false] {
+        add_flag(&mut cluster, 0, &format!("--strict-bootstrap={is_strict}"));
         cluster.restart(0);
         wait_for_voters(&cluster, 1, 0).await;
-        ids.push(cluster.status(0).await.header.unwrap().cluster_id);
+        owners.push(owner(&cluster, 0));
         erase(&mut cluster, 0);
     }
-    assert_ne!(ids[0], ids[1]);
+    assert_eq!((owners[0].cluster, owners[0].member), (owners[1].cluster, owners[1].member));
+    assert!(api::Birth::differ(owners[0].birth, owners[1].birth));
+}
+
+#[tokio::test]
+async fn the_initial_members_agree_on_their_birth() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = with_a_key(dir.path()).await;
+    let births = [0, 1, 2].map(|index| owner(&cluster, index).birth.unwrap());
+    assert_eq!(births, [births[0]; 3]);
+}
+
+#[tokio::test]
+async fn two_of_three_found_a_cluster_only_by_the_printed_flag_and_the_third_joins_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[3, 3, 3]);
+    for index in 0..2 {
+        cluster.restart(index);
+    }
+    for index in 0..2 {
+        wait_for_line(&cluster, index, "start the other members once with --strict-bootstrap=false").await;
+        cluster.kill(index);
+        add_flag(&mut cluster, index, "--strict-bootstrap=false");
+        cluster.restart(index);
+    }
+    cluster.put(0, "key", "value").await;
+    cluster.restart(2);
+    assert_eq!(cluster.get(2, "key", false).await.unwrap(), "value");
+}
+
+#[tokio::test]
+async fn a_ticket_founds_one_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[1]);
+    add_flag(&mut cluster, 0, "--initial-cluster-state=existing");
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "install.sh --new-cluster").await;
+    let ticket = cluster.specs[0].data.join("member/ticket");
+    std::fs::create_dir_all(ticket.parent().unwrap()).unwrap();
+    std::fs::write(&ticket, "").unwrap();
+    cluster.put(0, "key", "value").await;
+    assert!(!ticket.exists());
+}
+
+#[tokio::test]
+async fn a_leftover_of_an_earlier_life_prevents_a_founding() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[2, 2]);
+    (0..2).for_each(|index| cluster.restart(index));
+    cluster.put(1, "key", "value").await;
+    cluster.members[1].take().unwrap().terminate();
+    erase(&mut cluster, 0);
+    let member_dir = cluster.specs[1].data.join("member");
+    for name in ["wal", "snap"] {
+        std::fs::remove_dir_all(member_dir.join(name)).unwrap();
+    }
+    (0..2).for_each(|index| cluster.restart(index));
+    wait_for_line(&cluster, 1, "other files show that this member has had data").await;
+    wait_for_line(&cluster, 0, "these members may have data: m1;").await;
+    assert!(!cluster.specs[0].data.join("member/wal").exists());
+    std::fs::rename(&member_dir, dir.path().join("aside")).unwrap();
+    assert_eq!(cluster.get(0, "key", false).await, None);
 }
 
 #[tokio::test]
@@ -169,6 +236,7 @@ async fn a_member_that_replays_its_wal_confirms_no_emptied_one() {
     }
     (1..3).for_each(|index| cluster.kill(index));
     erase(&mut cluster, 0);
+    add_flag(&mut cluster, 0, "--strict-bootstrap=false");
     cluster.restart(0);
     let slow_replay = ("GOFAIL_FAILPOINTS".into(), "beforeApplyOneEntryNormal=1*sleep(3000)".into());
     cluster.specs[2].environment.push(slow_replay);

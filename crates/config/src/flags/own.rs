@@ -152,9 +152,9 @@ pub(super) const OWN: &[Flag] = &[
     flag(
         "strict-bootstrap",
         Bool(|c| &mut c.strict_bootstrap),
-        "false",
-        "Without data, form a cluster only if all members of --initial-cluster respond that they are empty, and \
-         --backup-to holds no backup. Otherwise wait until an operator adds this member.",
+        "true",
+        "Without data, form a cluster only if all members of --initial-cluster respond that they are empty, and neither \
+         the data directory nor --backup-to shows an earlier one. Otherwise wait, or join as an added member.",
     ),
     flag(
         "zone",

@@ -4,12 +4,22 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use x509::Refusal;
 
+/// The other side's certificate is valid, but has none of the allowed names.
+#[derive(Debug, thiserror::Error)]
+#[error("client certificate authentication failed")]
+pub struct NameRejected;
+
+impl NameRejected {
+    pub(crate) fn is_cause_of(error: &std::io::Error) -> bool {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        matches!(cause, Some(Error::InvalidCertificate(CertificateError::NotValidForName)))
+    }
+}
+
 fn reason(error: &Error) -> String {
     match error {
         // Only the check of allowed names returns this variant, which has no context.
-        Error::InvalidCertificate(CertificateError::NotValidForName) => {
-            "client certificate authentication failed".to_owned()
-        }
+        Error::InvalidCertificate(CertificateError::NotValidForName) => NameRejected.to_string(),
         Error::InvalidCertificate(error) => format!("tls: failed to verify certificate: {}", certificate_reason(error)),
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {

@@ -117,11 +117,6 @@ impl Description {
         Ok(())
     }
 
-    /// Whether a command has shown that the cluster exists. Its files must then form no other.
-    pub(crate) fn has_run(&self) -> bool {
-        self.hosts.iter().any(|host| host.joins)
-    }
-
     /// Of the hosts and the clients.
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.hosts

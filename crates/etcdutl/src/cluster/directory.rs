@@ -16,8 +16,8 @@ use super::{installer, settings};
 use crate::Failure;
 
 const DESCRIPTION: &str = "cluster.json";
-const JOIN_ONLY: &str = "from now on, these files only join the existing cluster. If it has never started, run etcdutl \
-    cluster init again, and install its hosts first";
+const JOIN_ONLY: &str = "from now on, these files only join the existing cluster. If it has never started, give \
+    install.sh the option --new-cluster on each host";
 
 /// A certificate in the directory.
 pub(crate) struct Expiry {
@@ -289,9 +289,7 @@ impl Directory {
         if settings::value(&present, "STRICT_BOOTSTRAP").is_none() {
             names.push("STRICT_BOOTSTRAP");
         }
-        if self.description.has_run()
-            && settings::value(&present, "INITIAL_CLUSTER_STATE").as_deref() != Some("existing")
-        {
+        if settings::value(&present, "INITIAL_CLUSTER_STATE").as_deref() != Some("existing") {
             names.extend(["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"]);
             self.warn_once(JOIN_ONLY.to_owned());
         }

@@ -3,6 +3,7 @@
 #
 # The first run also installs the settings, and starts the member. A later run replaces the certificates, and restarts nothing.
 #
+#   --new-cluster    Let this member found an empty cluster, once. Give it only when you first install all hosts.
 #   --no-start       At the first run, do not start the member.
 #   --data-dir=DIR   At the first run, start on the data in DIR, as after a restore or on a volume that has survived.
 #   --new-address    At a later run, also install the URLs that etcdutl cluster move-host has changed.
@@ -120,6 +121,14 @@ prepare_directories() {
   for directory in "$data" ${wal:+"$wal"}; do give_to_etcd "$directory"; done
 }
 
+# It is on the data volume, and the member deletes it at its first start. So a host without its volume founds nothing.
+leave_ticket() {
+  [ ! -e "$data/member/snap/db" ] || return 0
+  install -d -o etcd -g "$(id -g etcd)" -m 700 "$data/member"
+  install -o etcd -g "$(id -g etcd)" -m 600 /dev/null "$data/member/ticket"
+  sync "$data/member"
+}
+
 await_mounts() {
   directories=$(installed ETCD_DATA_DIR && echo && installed ETCD_WAL_DIR)
   install -d -m 755 /etc/systemd/system/etcd.service.d
@@ -186,6 +195,10 @@ renew() {
     for directory in "$data" ${wal:+"$wal"}; do check_mounted "$directory"; done
     prepare_directories
   fi
+  if [ $founds = yes ]; then
+    [ "${data#/}" != "$data" ] || fail "--new-cluster needs an absolute ETCD_DATA_DIR in $settings."
+    leave_ticket
+  fi
   install_certificates
   echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
   # These act only if the member loses its data, and then make it find its cluster instead of forming another.
@@ -219,7 +232,7 @@ check_unused() {
   fi
   # After a restore, the data is not in the directory of etcd.conf, and new settings could form an empty cluster beside it.
   beside=/var/lib/etcd
-  [ -e "$data/member" ] || [ "$(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" != existing ] || beside=$data
+  [ -e "$data/member" ] || [ "$(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" != existing ] || [ $founds = yes ] || beside=$data
   found=$(find "$data/" "$beside/" -maxdepth 3 -path '*/member/snap' 2>/dev/null | sed 's|/*member/snap$||' | sort -u | tr '\n' ' ')
   [ -z "$found" ] ||
     fail "this host holds a member's data in: ${found% }. To start $name on its current data, add --data-dir=DIR. If all of it is obsolete, move it out of /var/lib/etcd."
@@ -246,6 +259,7 @@ set_up() {
 
   getent passwd etcd >/dev/null || useradd --system --user-group --home-dir /var/lib/etcd --shell /usr/sbin/nologin etcd
   prepare_directories
+  [ $founds = no ] || leave_ticket
   [ -d /etc/etcd ] || install -d -m 755 /etc/etcd
   install_certificates
   [ -n "$unit" ] || install -m 644 etcd.service /etc/systemd/system/etcd.service
@@ -266,15 +280,16 @@ set_up() {
   echo "Started $name. It is ready once it reaches the other members. Its log: journalctl -u etcd"
 }
 
-starts=yes is_forced=no is_moving=no chosen_data=
+founds=no starts=yes is_forced=no is_moving=no chosen_data=
 for argument; do
   case $argument in
+    --new-cluster) founds=yes ;;
     --no-start) starts=no ;;
     --force) is_forced=yes ;;
     --new-address) is_moving=yes ;;
     --data-dir=*[\'\"\\]*) fail "--data-dir must have no quote or backslash." ;;
     --data-dir=/?*) chosen_data=${argument#*=} ;;
-    *) fail "the options are --no-start, --data-dir=ABSOLUTE-PATH, --new-address and --force." ;;
+    *) fail "the options are --new-cluster, --no-start, --data-dir=ABSOLUTE-PATH, --new-address and --force." ;;
   esac
 done
 [ "$(id -u)" = 0 ] || fail "run this script as root."

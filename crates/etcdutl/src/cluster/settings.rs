@@ -47,7 +47,8 @@ pub(crate) fn of_member(cluster: &Description, host: &Host) -> String {
         ("LISTEN_PEER_URLS", &url(bound, cluster.peer_port)),
         ("INITIAL_ADVERTISE_PEER_URLS", &peer_url(host)),
         ("INITIAL_CLUSTER", &members.join(",")),
-        ("INITIAL_CLUSTER_STATE", if cluster.has_run() { "existing" } else { "new" }),
+        // Only the ticket of `install.sh --new-cluster` founds the cluster.
+        ("INITIAL_CLUSTER_STATE", "existing"),
         ("INITIAL_CLUSTER_TOKEN", &cluster.token),
         ("STRICT_BOOTSTRAP", "true"),
         ("CERT_FILE", "/etc/etcd/server.pem"),

@@ -57,7 +57,10 @@ pub(crate) fn after_init(directory: &Directory) -> String {
         shell_word(directory.path.display()),
         hosts.iter().map(|host| copy(directory, host)).collect::<String>(),
         open_ports(directory),
-        hosts.iter().map(install).collect::<String>(),
+        hosts
+            .iter()
+            .map(|host| install(host).trim_end().to_owned() + " --new-cluster\n")
+            .collect::<String>(),
         load_admin(directory)
     )
 }

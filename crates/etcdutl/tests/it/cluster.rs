@@ -326,11 +326,11 @@ fn a_ca_with_name_constraints_signs_the_names_that_it_may() {
 }
 
 #[test]
-fn the_files_form_no_cluster_after_a_change_of_the_hosts() {
+fn the_files_form_no_cluster_before_or_after_a_change_of_the_hosts() {
     for command in ["add-host d=192.0.2.4", "remove-host b", "move-host b=192.0.2.2"] {
         let workspace = Workspace::initialized();
         let before = workspace.setting("a", "INITIAL_CLUSTER");
-        assert_eq!(workspace.setting("a", "INITIAL_CLUSTER_STATE"), "new");
+        assert_eq!(workspace.setting("a", "INITIAL_CLUSTER_STATE"), "existing");
         workspace.succeed(&format!("{command} --dir=prod"));
         assert_eq!(workspace.setting("a", "INITIAL_CLUSTER_STATE"), "existing", "{command}");
         assert_ne!(workspace.setting("a", "INITIAL_CLUSTER"), before, "{command}");

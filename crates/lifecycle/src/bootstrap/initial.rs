@@ -172,6 +172,15 @@ fn is_initial(config: &Config, existing: &ExistingCluster, member: &Member) -> b
     differs_only_by_formation || member::derive_cluster_id(&ids) == existing.cluster_id
 }
 
+/// Whether this member says `existing`, and is an initial one that the cluster has never heard from. Its empty Raft log
+/// can take any history, even a restored one.
+pub(crate) fn is_late(config: &Config, existing: &ExistingCluster) -> bool {
+    let is_own =
+        |member: &&Member| member.name == config.name && difference(&member.peer_urls, &config.peer_urls).is_none();
+    let own = existing.members.iter().find(is_own);
+    config.join_existing && own.is_some_and(|own| check_never_started(config, existing, own).is_ok())
+}
+
 /// A member's WAL holds its votes and acknowledged entries. Rejoining under the same ID with an empty WAL would retract
 /// both, and the leader would send a commit index beyond its Raft log.
 fn check_never_started(config: &Config, existing: &ExistingCluster, own: &Member) -> Result<(), OpenError> {

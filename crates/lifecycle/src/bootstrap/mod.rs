@@ -39,6 +39,7 @@ use wal::{SnapError, Wal, WalError, snap};
 use world::DynDisk;
 
 use crate::decide::{self, Course, Force, Standing};
+use crate::files::{Name, SideFile};
 use crate::owner::Owner;
 use crate::repair::Evidence;
 use crate::succession::LineageFiles;
@@ -54,6 +55,7 @@ pub use contact_round::ContactRound;
 pub use create::derive_ids;
 pub(crate) use create::formation_of;
 pub use first_contact::{FirstContact, Unconfirmed};
+pub(crate) use initial::is_late;
 pub use note::Note;
 pub(crate) use replay::apply_conf_changes;
 
@@ -195,8 +197,11 @@ fn owner_of(metadata: &[u8]) -> Result<Owner, OpenError> {
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     prepare_dirs(disk, config)?;
     force::finish(disk, config)?;
+    let ticket = SideFile::new(disk, &config.member_dir(), Name::Ticket);
+    let has_ticket = ticket.exists().map_err(config.disk_error())?;
     let config = &Config {
         force: config.remaining_force(disk)?,
+        join_existing: config.join_existing && (config.existing.is_some() || !has_ticket),
         ..config.clone()
     };
     let mut notes = Vec::new();
@@ -246,6 +251,10 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         mark(RecoveryPath::FirstStartCutOff);
     }
     create::finish(disk, config, &mut log, member_id, cluster_id, &database)?;
+    // The WAL now has this member's place in a cluster.
+    if has_ticket {
+        ticket.remove().map_err(config.disk_error())?;
+    }
     if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
         // This member has joined a running cluster, or has followed a leader, perhaps while it ran etcd. The
         // first-contact check is only for an initial member that has done neither.

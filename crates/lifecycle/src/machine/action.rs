@@ -231,15 +231,29 @@ pub struct Local {
     pub is_replacing: bool,
     /// The record that this member is superseded exists, or may exist.
     pub has_verdict: bool,
+    /// An installer has allowed one founding, whatever `--initial-cluster-state` says.
+    pub has_ticket: bool,
+    /// There is no WAL, but other files show that a member has run here, or cannot be read.
+    pub has_leftovers: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     /// The URLs at which nothing responds are left out.
     pub responses: Vec<Response>,
+    /// The requests that have failed, if the reason is known.
+    pub failures: Vec<Failure>,
     /// The peer URLs of the members that have recently tried to open a Raft connection to this process.
     pub callers: Vec<String>,
     pub local: Local,
+}
+
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub url: String,
+    pub reason: String,
+    /// Its certificate is valid, but this member's settings do not allow its name. No cluster can have both.
+    pub is_excluded: bool,
 }
 
 /// A verified copy that a donor holds ready.

@@ -6,7 +6,7 @@ use api::ClusterId;
 use member::Member;
 
 use super::{Status, token_hash};
-use crate::bootstrap::{Config, derive_ids, formation_of};
+use crate::bootstrap::{Config, derive_ids, formation_of, is_late};
 use crate::survey::ExistingCluster;
 
 /// The cluster ID that etcd derives from these flags. It covers the token, and all peer URLs.
@@ -66,7 +66,7 @@ pub(super) fn check_cluster(
     context: Context,
 ) -> Result<(), String> {
     // An operator has added a member at this very URL. `etcdctl member add` prints no token.
-    let is_invited = context.is_listed && cluster.awaits(&config.peer_urls);
+    let is_invited = context.is_listed && (cluster.awaits(&config.peer_urls) || is_late(config, cluster));
     if is_invited || context.accepted == Some(cluster.cluster_id) || formation(config, cluster).is_some() {
         return Ok(());
     }

@@ -1,6 +1,5 @@
-//! The steps of a member without usable data under `--auto-join`. [`crate::join::next_step`] decides among them.
-//! Under `--strict-bootstrap`, an empty member takes the same steps, but waits for an operator instead of asking the
-//! leader.
+//! The steps of a member without usable data. [`crate::join::next_step`] decides among them. With `--auto-join`, it asks
+//! the leader to admit it, and otherwise it waits for an operator.
 //!
 //! Invariants:
 //!
@@ -25,6 +24,8 @@ use crate::repair::Quarantine;
 use crate::survey::ExistingCluster;
 
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+/// A member that lists this one tries to connect three times meanwhile. Every first start takes this long.
+const LISTENING_TIME: Duration = Duration::from_millis(300);
 /// Listing an object store can cost money, and its result seldom changes.
 const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -32,7 +33,7 @@ const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
 enum Stage {
     List,
     Survey,
-    CheckBackup,
+    CheckBackup { is_founder: bool },
     Trial(ExistingCluster),
     MarkReplacing(ExistingCluster),
     Ask(ExistingCluster),
@@ -49,6 +50,10 @@ pub(super) struct Join {
     /// The shortest time since the last repair that a survey has shown.
     since_last_repair: Option<Duration>,
     accepted: Option<ClusterId>,
+    /// The last survey has found no trace of data here. The others may count this process as empty only then.
+    is_blank: bool,
+    /// The names in `--initial-cluster` whose certificates this member does not allow.
+    excluded: BTreeSet<String>,
     /// Why no leader can admit this process, if the last survey shows that.
     lost_quorum: Option<String>,
     /// Unlisted members of that cluster. They stop calling once they have removed this member's former ID.
@@ -65,16 +70,14 @@ pub(super) struct Join {
 struct Answers {
     by_name: Vec<(String, Answer)>,
     doubts: Vec<String>,
+    failures: Vec<String>,
     /// `None` if only etcd and earlier releases respond.
     database_bytes: Option<u64>,
 }
 
 impl Join {
     pub(crate) fn empty_for(&self) -> Option<u64> {
-        match (&self.unusable, &self.stage) {
-            (Some(_), _) | (_, Stage::List) => None,
-            _ => identity::listing(&self.config),
-        }
+        if self.is_blank { identity::listing(&self.config) } else { None }
     }
 
     /// The other members of `--initial-cluster`, with their peer URLs.
@@ -112,6 +115,7 @@ impl Join {
     fn answers(&mut self, survey: &Survey) -> Answers {
         let (mut answers, mut counted) = (Answers::default(), BTreeSet::new());
         let listed = self.listed();
+        self.excluded.clear();
         let is_listed = |url: &String| listed.values().any(|urls| urls.contains(url));
         // A responder that can prove its cluster also vouches for the other members of that cluster.
         for response in &survey.responses {
@@ -121,7 +125,13 @@ impl Join {
         let callers = callers.map(|url| (url.clone(), vec![url.clone()]));
         for (name, urls) in listed.clone().into_iter().chain(callers) {
             let Some(response) = survey.responses.iter().find(|response| urls.contains(&response.url)) else {
-                answers.by_name.push((name, Answer::Silent));
+                let failures = survey.failures.iter().filter(|failure| urls.contains(&failure.url));
+                answers.failures.extend(failures.clone().map(|failure| failure.reason.clone()));
+                if failures.filter(|failure| failure.is_excluded).count() == urls.len() {
+                    self.excluded.insert(name);
+                } else {
+                    answers.by_name.push((name, Answer::Silent));
+                }
                 continue;
             };
             let (status, is_listed) = (&response.status, is_listed(&response.url));
@@ -172,7 +182,8 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
 /// The reason to wait if only an operator can admit this process.
 fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool) -> String {
     let (name, urls) = (&config.name, config.peer_urls.join(","));
-    if cluster.awaits(&config.peer_urls) {
+    let is_unheard = |member: &Member| member.name == *name && !member.has_run() && !cluster.is_restored;
+    if cluster.awaits(&config.peer_urls) || (!has_quorum && cluster.members.iter().any(is_unheard)) {
         return "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, \
                 if you are certain that this one has never run, start it once with --strict-bootstrap=false, or change \
                 ETCD_STRICT_BOOTSTRAP if that is set"
@@ -214,11 +225,13 @@ impl Lifecycle {
             unusable,
             since_last_repair: None,
             accepted: None,
+            is_blank: false,
+            excluded: BTreeSet::new(),
             lost_quorum: None,
             unlisted: BTreeSet::new(),
             surveyed: BTreeSet::new(),
             surveyed_at: self.now,
-            listens_until: self.now + self.config.election(),
+            listens_until: self.now,
         });
         self.advance(join, Stage::List, Action::List)
     }
@@ -234,28 +247,29 @@ impl Lifecycle {
         match (std::mem::replace(&mut join.stage, Stage::Survey), event) {
             (Stage::List, Event::Listed(initial_cluster)) => {
                 join.config.initial_cluster = initial_cluster;
-                join.listens_until = self.now + self.config.election();
+                // A cluster that replaces members on its own often runs where names and routes appear late.
+                join.listens_until = self.now
+                    + if self.config.auto_join {
+                        self.config.election()
+                    } else {
+                        LISTENING_TIME
+                    };
                 self.survey(join, Duration::ZERO, &[])
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
-            // These hosts may run etcd later, which recognizes its running cluster only by the IDs that it derives. A
-            // sole founder asks no peer, so those would only let it merge with a cluster that grew from it.
-            (Stage::CheckBackup, Event::Done(Ok(()))) if !self.config.auto_join && !join.listed().is_empty() => {
-                join.config.agreed_birth = Some(self.config.birth);
+            (Stage::CheckBackup { is_founder }, Event::Done(Ok(()))) => {
+                if is_founder {
+                    join.config.agreed_birth = Some(self.config.birth);
+                }
+                // Otherwise the IDs stay etcd's, because these hosts may run etcd later, which recognizes its running
+                // cluster only by them.
+                if is_founder && self.config.auto_join {
+                    join.config.formation = self.settings.random.max(1);
+                    self.settings.random = self.settings.random.wrapping_add(1);
+                }
                 self.form(*join)
             }
-            (Stage::CheckBackup, Event::Done(Ok(()))) => {
-                assert!(
-                    join.listed().keys().all(|other| *other > self.config.name),
-                    "only the founder draws the formation"
-                );
-                // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
-                join.config.formation = self.settings.random.max(1);
-                join.config.agreed_birth = Some(self.config.birth);
-                self.settings.random = self.settings.random.wrapping_add(1);
-                self.form(*join)
-            }
-            (Stage::CheckBackup, Event::Done(Err(reason))) => self.wait_to_join(join, reason, BACKUP_INTERVAL),
+            (Stage::CheckBackup { .. }, Event::Done(Err(reason))) => self.wait_to_join(join, reason, BACKUP_INTERVAL),
             (Stage::Trial(cluster), Event::Admitted(Ok(_))) => {
                 self.advance(join, Stage::MarkReplacing(cluster), Action::Store(Task::MarkReplacing))
             }
@@ -312,13 +326,17 @@ impl Lifecycle {
         self.set_sees_quorum(is_current);
         let data = match join.unusable {
             Some(_) => Data::Unusable { since_last_repair },
+            None if survey.local.has_leftovers => Data::Leftovers,
             None => Data::None,
         };
+        join.config.join_existing = self.config.join_existing && !survey.local.has_ticket;
+        join.is_blank = data == Data::None;
         let step = next_step(&join.config, data, &answers.by_name);
         let needed = room_for(answers.database_bytes.unwrap_or(survey.local.database_bytes));
         match step {
             Step::Wait(reason) => {
-                let reasons: Vec<String> = answers.doubts.into_iter().chain([reason]).collect();
+                let failures = (!answers.failures.is_empty()).then(|| answers.failures.join("; "));
+                let reasons: Vec<String> = answers.doubts.into_iter().chain([reason]).chain(failures).collect();
                 self.wait_to_join(join, reasons.join(". Also, "), POLL_INTERVAL)
             }
             Step::Ask(cluster) if !self.config.auto_join => {
@@ -330,8 +348,11 @@ impl Lifecycle {
                 let reason = lost.unwrap_or_else(|| manual_admission(&self.config, &cluster, is_current));
                 self.wait_to_join(join, reason, REFUSAL_INTERVAL)
             }
-            Step::Form { is_first: true } => self.found(join),
-            Step::Form { is_first: false } => self.form(*join),
+            Step::Found { is_first: true } => self.found(join),
+            Step::Found { is_first: false } => {
+                self.advance(join, Stage::CheckBackup { is_founder: false }, Action::CheckBackup)
+            }
+            Step::Follow => self.form(*join),
             Step::Start(_) | Step::Ask(_) if survey.local.free_bytes < needed => {
                 let advice = if join.unusable.is_some() {
                     ", or move its old data to another disk"
@@ -358,9 +379,11 @@ impl Lifecycle {
 
     /// All listed members are empty. The one with the first name forms the cluster, and the others follow.
     fn found(&mut self, join: Box<Join>) -> Action {
-        let founder = join.listed().into_keys().next().filter(|first| *first < self.config.name);
+        let mut others = join.listed().into_keys().filter(|name| !join.excluded.contains(name));
+        let founder = others.next().filter(|first| *first < self.config.name);
         if join.surveyed_at < join.listens_until {
-            return self.survey(join, POLL_INTERVAL, &[]);
+            let rest = join.listens_until.saturating_sub(self.now);
+            return self.survey(join, rest.min(POLL_INTERVAL), &[]);
         }
         match founder {
             Some(founder) => {
@@ -368,7 +391,7 @@ impl Lifecycle {
                     format!("all members are empty, and {founder} forms the cluster; if this lasts, read its log");
                 self.wait_to_join(join, reason, POLL_INTERVAL)
             }
-            None => self.advance(join, Stage::CheckBackup, Action::CheckBackup),
+            None => self.advance(join, Stage::CheckBackup { is_founder: true }, Action::CheckBackup),
         }
     }
 

@@ -25,7 +25,7 @@ mod witness;
 
 use crate::survey::{Response, Status, token_hash};
 pub(crate) use action::Note;
-pub use action::{Action, Damage, End, Entry, Event, Level, Local, Observation, Offer, Part, Survey, Task};
+pub use action::{Action, Damage, End, Entry, Event, Failure, Level, Local, Observation, Offer, Part, Survey, Task};
 pub(crate) use fingerprint::Fingerprint;
 pub use salvage::corruption_to_salvage;
 pub use state::{Health, Phase, State};

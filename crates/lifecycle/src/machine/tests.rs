@@ -104,6 +104,8 @@ const ROOMY: Local = Local {
     since_last_repair: None,
     is_replacing: false,
     has_verdict: false,
+    has_ticket: false,
+    has_leftovers: false,
 };
 
 /// The first decision that is not another survey, if there is one soon.
@@ -113,6 +115,7 @@ fn decide(lifecycle: &mut Lifecycle, responses: &[(&str, Status)], local: Local)
         status: status.clone(),
     };
     let survey = Survey {
+        failures: Vec::new(),
         responses: responses.iter().map(respond).collect(),
         callers: Vec::new(),
         local,

@@ -6,7 +6,7 @@ use api::{Birth, ClusterId, MemberId};
 use bytes::Bytes;
 use http::StatusCode;
 use lifecycle::{Claim, ExistingCluster, Lineage, Status};
-use net::Call;
+use net::{Call, CallError};
 use prost::Message;
 
 use super::calls::{Peers, members_from_json};
@@ -126,21 +126,25 @@ pub fn decode_status(body: Bytes) -> Option<Status> {
     })
 }
 
+fn no_member(url: &str) -> CallError {
+    CallError::Answer(format!("{url}: the response is not that of a member"))
+}
+
 impl Peers {
-    /// `None` if nothing responds that could be a member.
-    pub(crate) async fn status(&self, url: &str, timeout: Duration) -> Option<Status> {
-        let response = self.request(url, &Call::get(STATUS_PATH), timeout).await.ok()?;
-        match response.status {
-            StatusCode::OK => {
-                let mut status = decode_status(response.body)?;
-                if status.member.is_some() {
-                    status.lineage = self.lineage(url, timeout).await;
-                }
-                Some(status)
-            }
-            StatusCode::NOT_FOUND => self.infer_status(url, timeout).await,
+    /// # Errors
+    /// Nothing responds that could be a member.
+    pub(crate) async fn status(&self, url: &str, timeout: Duration) -> Result<Status, CallError> {
+        let response = self.request(url, &Call::get(STATUS_PATH), timeout).await?;
+        let status = match response.status {
+            StatusCode::OK => decode_status(response.body),
+            StatusCode::NOT_FOUND => return self.infer_status(url, timeout).await.ok_or_else(|| no_member(url)),
             _ => None,
+        };
+        let mut status = status.ok_or_else(|| no_member(url))?;
+        if status.member.is_some() {
+            status.lineage = self.lineage(url, timeout).await;
         }
+        Ok(status)
     }
 
     /// `None` unless a member responds that has recorded its recovery.

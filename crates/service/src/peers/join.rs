@@ -149,7 +149,7 @@ async fn fetch(peers: &Peers, urls: &[String]) -> Result<RemoteCluster, &'static
                 let address = format!("{url}/members");
                 let message = match error {
                     CallError::Answer(_) => "failed to unmarshal cluster response",
-                    CallError::Connection(_) | CallError::TimedOut => "failed to get cluster response",
+                    _ => "failed to get cluster response",
                 };
                 log::warn(message, &[field("address", address), error_field(&error)]);
             }

@@ -70,7 +70,7 @@ impl Succession {
     }
 
     async fn probe(&self, local: &Local, peers: &Peers, suspect: Suspect) -> Option<Verdict> {
-        let status = peers.status(&suspect.address.1, PROBE_TIMEOUT).await?;
+        let status = peers.status(&suspect.address.1, PROBE_TIMEOUT).await.ok()?;
         self.observer(local).judge(&suspect, &status)
     }
 

@@ -441,7 +441,7 @@ async fn an_inferred_status_claims_only_what_the_peer_has_proved() {
     let infer = async |downgrade: u16, raft: u16, changes_cluster: bool| {
         let statuses = [("/downgrade/enabled", downgrade), ("/raft", raft)];
         let url = serve_without_status(statuses, changes_cluster).await;
-        peers().status(&url, TIMEOUT).await
+        peers().status(&url, TIMEOUT).await.ok()
     };
     for (peer, downgrade, is_current) in [("etcd", 200, true), ("etcd without a quorum", 500, false)] {
         let status = infer(downgrade, 204, false).await.expect(peer);

@@ -1,14 +1,15 @@
 //! Carries out the actions of `lifecycle::machine` that neither start nor stop the member.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::{ClusterId, MemberId};
 use config::Prepared;
 use futures_util::future::join_all;
-use lifecycle::{Action, Event, ExistingCluster, Observation, Offer, Part, Response, Storage, Survey};
+use lifecycle::{Action, Event, ExistingCluster, Failure, Observation, Offer, Part, Response, Storage, Survey};
 use member::Verdict;
 use mvcc::HashKv;
+use net::CallError;
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -129,15 +130,49 @@ impl Process {
         tokio::time::sleep(after).await;
         // A member waits for one election timeout for its read index.
         let timeout = self.prepared.config.election() + Duration::from_secs(1);
-        let ask = async |url: String| {
-            let status = self.peers.status(&url, timeout).await?;
-            Some(Response { url, status })
-        };
+        let ask = async |url: String| (self.peers.status(&url, timeout).await, url);
+        let (mut responses, mut failures) = (Vec::new(), Vec::new());
+        for (result, url) in join_all(urls.into_iter().map(ask)).await {
+            match result {
+                Ok(status) => responses.push(Response { url, status }),
+                Err(error) => failures.push(Failure {
+                    is_excluded: matches!(error, CallError::NameRejected(_)),
+                    reason: if error == CallError::TimedOut {
+                        format!("{url}: {error}")
+                    } else {
+                        error.to_string()
+                    },
+                    url,
+                }),
+            }
+        }
         Survey {
-            responses: join_all(urls.into_iter().map(ask)).await.into_iter().flatten().collect(),
+            responses: self.with_own_spelling(responses).await,
+            failures,
             callers: self.waiting.as_ref().map_or_else(Vec::new, Waiting::callers),
             local: self.with_storage(|storage| storage.inspect(unix_time())).await,
         }
+    }
+
+    /// An operator may have added this member by another name of its address, and the lifecycle compares URLs as text.
+    async fn with_own_spelling(&self, mut responses: Vec<Response>) -> Vec<Response> {
+        if self.member.is_some() {
+            return responses;
+        }
+        let initial = self.prepared.initial_cluster.clone();
+        let resolve = move || {
+            let clusters = responses.iter_mut().filter_map(|response| response.status.cluster.as_mut());
+            for member in clusters
+                .flat_map(|cluster| &mut cluster.members)
+                .filter(|member| !member.is_started())
+            {
+                if let Some(urls) = initial.same_urls(&member.peer_urls, Instant::now(), |_, _, _| {}) {
+                    member.peer_urls = urls;
+                }
+            }
+            responses
+        };
+        tokio::task::spawn_blocking(resolve).await.expect("a panic ends the process")
     }
 
     /// Empty members beside a backup have lost their data, and must not serve an empty cluster in its place.

@@ -3,7 +3,6 @@
 use std::hash::{BuildHasher, RandomState};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use config::{Feature, InitialCluster, Prepared, Refusal};
@@ -18,7 +17,7 @@ use super::initial_auth::InitialAuth;
 use super::open::{self, Sockets};
 use super::running::{Notice, RunningMember};
 use super::waiting::{Shown, Waiting};
-use super::{RunError, Stage, assemble};
+use super::{Delay, RunError, Stage, assemble};
 use crate::peer_client::Peers;
 use crate::peer_client::healing::APPLICANT;
 use crate::peer_client::secret::SECRET_HASH;
@@ -44,11 +43,11 @@ pub(crate) struct Driver<'a> {
     has_stopped_member: bool,
     has_served: bool,
     started: Instant,
-    is_healing: &'a AtomicBool,
+    delay: &'a Delay,
 }
 
 impl<'a> Driver<'a> {
-    pub(crate) fn new(prepared: &Prepared, sockets: Sockets, is_healing: &'a AtomicBool) -> Driver<'a> {
+    pub(crate) fn new(prepared: &Prepared, sockets: Sockets, delay: &'a Delay) -> Driver<'a> {
         let config = &prepared.config;
         let mut member_config = open::member_config(prepared, None);
         // A repair may need these addresses, although a member with a WAL ignores the flag.
@@ -87,7 +86,7 @@ impl<'a> Driver<'a> {
             has_stopped_member: false,
             has_served: false,
             started: Instant::now(),
-            is_healing,
+            delay,
         }
     }
 
@@ -138,7 +137,7 @@ impl<'a> Driver<'a> {
     }
 
     fn publish(&mut self) {
-        publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
+        publish(&mut self.lifecycle, &self.process, &self.shown, self.delay);
     }
 
     /// Returns the action's result, or the action for which it was abandoned.
@@ -160,7 +159,7 @@ impl<'a> Driver<'a> {
                 Notice::Removed => return Ok(Err(self.lifecycle.interrupt(End::Removed))),
                 Notice::Superseded(verdict) => return Ok(Err(self.lifecycle.supersede(*verdict))),
             }
-            publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
+            publish(&mut self.lifecycle, &self.process, &self.shown, self.delay);
             if let Some(member) = &self.process.member {
                 log::info("ready to serve client requests", &[]);
                 member.serve_clients();
@@ -265,7 +264,7 @@ impl<'a> Driver<'a> {
 }
 
 /// Logs what the lifecycle has noted, and passes its state to all that show it.
-fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<Shown>, is_healing: &AtomicBool) {
+fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<Shown>, delay: &Delay) {
     for note in lifecycle.take_notes() {
         let fields: Vec<_> = note.fields.into_iter().map(|(name, value)| field(name, value)).collect();
         match note.level {
@@ -282,7 +281,10 @@ fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<S
         heals |= node.condition.state().is_quarantined();
     }
     // The start and the catching up that follow are part of it.
-    is_healing.fetch_or(heals, Ordering::Relaxed);
+    let mut delay = delay.lock();
+    if heals || delay.is_some() {
+        *delay = Some(lifecycle.reason());
+    }
     let header = match phase {
         Phase::Joining => Some((APPLICANT, HeaderValue::from(process.applicant))),
         Phase::Repairing => Some((SECRET_HASH, process.peers.secret_hash())),

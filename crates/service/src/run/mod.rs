@@ -11,7 +11,6 @@ mod waiting;
 
 use std::io;
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use config::{Config, DiscoveryError, Prepared, Refusal};
@@ -66,17 +65,15 @@ pub enum Stage {
     Stopped(Result<(), RunError>),
 }
 
+/// `Some` once a member has to repair itself, to found or to join, so that a supervisor can allow more time for its start.
+/// The text says what it waits for, if anything.
+pub type Delay = parking_lot::Mutex<Option<String>>;
+
 /// Runs a member on this thread until `stop` completes. Its other threads may still be exiting when this returns. After a
-/// repair, it reports `Ready` again. It sets `is_healing` once the member has to repair itself or to join, so that a
-/// supervisor can allow more time for the start.
-pub fn run_member(
-    prepared: &Prepared,
-    stop: impl Future<Output = ()>,
-    is_healing: &AtomicBool,
-    mut report: impl FnMut(Stage),
-) {
+/// repair, it reports `Ready` again.
+pub fn run_member(prepared: &Prepared, stop: impl Future<Output = ()>, delay: &Delay, mut report: impl FnMut(Stage)) {
     let mut advice = None;
-    let mut result = run_with_restarts(prepared, stop, is_healing, &mut report, &mut advice);
+    let mut result = run_with_restarts(prepared, stop, delay, &mut report, &mut advice);
     if let Err(error) = &mut result {
         let reason = failed_start::with_advice(error.to_string(), advice.as_deref());
         match (error, advice) {
@@ -96,7 +93,7 @@ pub fn run_member(
 fn run_with_restarts(
     prepared: &Prepared,
     stop: impl Future<Output = ()>,
-    is_healing: &AtomicBool,
+    delay: &Delay,
     report: &mut impl FnMut(Stage),
     advice: &mut Option<String>,
 ) -> Result<(), RunError> {
@@ -107,7 +104,7 @@ fn run_with_restarts(
         host::lock_memory().map_err(RunError::Memory)?;
     }
     log::info("starting an etcd server", &config::describe(prepared));
-    let (mut driver, mut stop) = (Driver::new(prepared, sockets, is_healing), pin!(stop));
+    let (mut driver, mut stop) = (Driver::new(prepared, sockets, delay), pin!(stop));
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = runtime.block_on(async {

@@ -151,6 +151,10 @@ pub(crate) async fn open(
     }
     match &entry {
         Entry::Stored if surveys_peers && lifecycle::is_empty(&disk, &member_config)? => {
+            // No response could make up for an invalid list.
+            if !member_config.initial_cluster.is_empty() {
+                lifecycle::derive_ids(&member_config)?;
+            }
             return Ok(Err(Event::Empty));
         }
         Entry::Join(cluster) => {

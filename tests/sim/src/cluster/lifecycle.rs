@@ -360,6 +360,7 @@ impl Cluster {
             local.free_bytes = u64::MAX;
         }
         Survey {
+            failures: Vec::new(),
             responses,
             callers: Vec::new(),
             local,

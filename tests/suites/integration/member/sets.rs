@@ -176,23 +176,6 @@ fn forced_by_etcd(version: &str, after: u64) -> Vec<(u64, u64, raftpb::ConfChang
     changes.map(read).collect()
 }
 
-/// The committed entries, as the replicator passes them to the applier.
-fn committed(opened: &Opened) -> Vec<Committed> {
-    let commit = opened.start.hard_state.commit.unwrap_or(0);
-    let entries = opened.start.entries.iter().filter(|entry| entry.index.unwrap_or(0) <= commit);
-    let to_committed = |entry: &raftpb::Entry| Committed {
-        index: RaftIndex(entry.index.unwrap_or(0)),
-        term: Term(entry.term.unwrap_or(0)),
-        kind: if entry.r#type == Some(raftpb::EntryType::EntryConfChange as i32) {
-            EntryKind::ConfChange
-        } else {
-            EntryKind::Normal
-        },
-        data: entry.data.clone().unwrap_or_default(),
-    };
-    entries.map(to_committed).collect()
-}
-
 fn wal_entries(config: &Config) -> Vec<raftpb::Entry> {
     let mut entries = Vec::new();
     let mut collect = |found| {

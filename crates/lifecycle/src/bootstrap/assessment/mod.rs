@@ -22,6 +22,7 @@ use world::DynDisk;
 
 use super::database::{self, Database};
 use super::{Config, OpenError, damage, force, v2, wal_scan};
+use crate::files::{Name, SideFile};
 use crate::repair::Evidence;
 
 pub use advice::{accept_command, unused_path};
@@ -115,6 +116,20 @@ fn members_in_snap_file(disk: &DynDisk, config: &Config) -> Option<(u64, State)>
 fn applied_by_side_files(disk: &DynDisk, config: &Config) -> Result<u64, OpenError> {
     let checksums = backend::last_consistent_index(disk, &config.member_dir().join("checksums"));
     Ok(start::applied_by_snap_file(disk, config)?.max(checksums.unwrap_or(0)))
+}
+
+/// Whether a directory without a WAL and a database still shows that a member has run in it. An interrupted first start
+/// leaves none of these.
+pub(crate) fn has_leftovers(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
+    let dir = config.member_dir();
+    let names = [Name::Predecessor, Name::Superseded, Name::Quarantine, Name::Repaired];
+    let side_files = names.map(|name| SideFile::new(disk, &dir, name).path);
+    for path in side_files.into_iter().chain([dir.join("backup.json")]) {
+        if database::exists(disk, &path)? {
+            return Ok(true);
+        }
+    }
+    Ok(applied_by_side_files(disk, config)? > 0)
 }
 
 /// All that is known about a directory.

@@ -26,6 +26,7 @@ fn surveyed(statuses: [Status; 2]) -> Event {
         .zip(statuses)
         .map(|(name, status)| Response { url: url(name), status });
     Event::Surveyed(Survey {
+        failures: Vec::new(),
         responses: responses.collect(),
         callers: Vec::new(),
         local: ROOMY,
