@@ -267,7 +267,10 @@ stage mixed35 default test "mixed clusters with etcd 3.5" "binaries go-tools etc
 stage_mixed35() { mixed_tests "$go35"; }
 
 stage mixed37 default test "mixed clusters with etcd 3.7" "binaries go-tools etcd37" "offline" "python3 openssl"
-stage_mixed37() { mixed_tests "$go37"; }
+stage_mixed37() {
+  mixed_tests "$go37"
+  tests/suites/interop/births "$bin" "$go37"
+}
 
 stage shadow default test "faults of a shadow beside etcd 3.7; in a release, also 3.5 and 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
 stage_shadow() {
@@ -463,7 +466,10 @@ stage_previous() {
 }
 
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
-stage_upgrade() { timeout 600 tests/suites/interop/upgrade "$bin" "$cache/previous/target/debug"; }
+stage_upgrade() {
+  timeout 600 tests/suites/interop/upgrade "$bin" "$cache/previous/target/debug"
+  timeout 600 tests/suites/interop/births "$bin" "$cache/previous/target/debug"
+}
 
 stage upgrade-files release test "the previous release's cluster directory" "binaries previous" "root mount netns" "python3 ip jq curl"
 stage_upgrade_files() {

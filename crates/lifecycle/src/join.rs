@@ -36,6 +36,8 @@ pub(crate) enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Data {
     None,
+    /// There is none, and a peer has formed the cluster after it saw that. So this member cannot have run in it.
+    Counted,
     /// There is none, but other files show that there was.
     Leftovers,
     Unusable {
@@ -81,6 +83,12 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
     let quorum = |cluster: &ExistingCluster| cluster.members.iter().filter(|member| !member.is_learner).count() / 2 + 1;
     let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
+    let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !member.has_run();
+    let expects = |cluster: &ExistingCluster| is_ours(cluster) && cluster.members.iter().any(is_expected);
+    // It needs no quorum, which could be lost before this member has heard of it.
+    if data == Data::Counted && !config.join_existing && clusters.clone().all(expects) {
+        return Step::Follow;
+    }
     if let Some(running) = clusters.clone().find(|cluster| cluster.members.iter().any(Member::has_run)) {
         // An old membership could hand out an ID that has run since. Without a quorum, only all peers together rule that out.
         let current = answers.iter().find_map(|(_, answer)| match answer {
@@ -99,8 +107,7 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
             cluster.awaits(&config.peer_urls)
         });
         // If this initial member has not run, the cluster has had a quorum without it.
-        let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !member.has_run();
-        let follows = current.is_some_and(|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected));
+        let follows = current.is_some_and(expects);
         let cluster = current.unwrap_or(running).clone();
         return if is_awaited || (ids.is_some() && current.is_some_and(|cluster| is_late(config, cluster))) {
             Step::Start(cluster)
@@ -327,6 +334,9 @@ mod tests {
         }
         for (b, with_leftovers) in [(empty, "wait"), (&forming, "wait"), (&current(&awaiting), "start")] {
             assert_eq!(step(Data::Leftovers, b, empty), with_leftovers, "{b:?}");
+        }
+        for (b, if_counted) in [(&forming, "follow"), (&formed, "follow"), (&running, "ask")] {
+            assert_eq!(step(Data::Counted, b, silent), if_counted, "{b:?}");
         }
         let since_last_repair = Some(HOUR);
         assert_eq!(step(Data::Unusable { since_last_repair }, &running, &running), "wait");

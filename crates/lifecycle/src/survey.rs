@@ -97,6 +97,10 @@ pub struct Status {
     pub token: Option<u64>,
     /// For a process without any data that waits to join: the cluster ID that etcd derives from its flags.
     pub empty_for: Option<u64>,
+    /// For that process: a random number for this time without data.
+    pub vacancy: Option<u64>,
+    /// For a member that this process has formed: the [`Status::vacancy`] of each peer that was empty then.
+    pub counted: Vec<u64>,
     /// The member that runs there; `None` if there is none, or it is unknown.
     pub member: Option<MemberId>,
     /// Its cluster, if a member runs there.
@@ -128,12 +132,13 @@ pub fn token_hash(token: &str) -> u64 {
     member::derive_member_id(&[], token, None).0
 }
 
-/// The members that peers are told. A cluster in which none has run invites empty members to form it. While a member
-/// replays its WAL, an established cluster can look like that, so the member then reports that it knows nothing.
+/// The members that peers are told. One that has not run may start without data, and if none has, empty members may form
+/// the cluster. Unapplied entries can show that they have, so the member then reports that it knows nothing.
 pub fn reported_members(cluster: &Cluster, progress: &Progress) -> Vec<Member> {
-    let is_replaying = progress.applied() < progress.committed();
+    let (is_replaying, is_behind) = (progress.is_replaying(), progress.applied() < progress.committed());
     let members = cluster.members();
-    if is_replaying && !members.iter().any(Member::has_run) {
+    let have_run = members.iter().filter(|member| member.has_run()).count();
+    if (is_replaying && have_run < members.len()) || (is_behind && have_run == 0) {
         return Vec::new();
     }
     members
@@ -162,6 +167,29 @@ mod tests {
         let (cluster, progress) = (Cluster::new(ClusterId(1), MemberId(1), state), Progress::default());
         assert_eq!(reported_members(&cluster, &progress).len(), 1);
         progress.set_committed(RaftIndex(9));
+        assert_eq!(reported_members(&cluster, &progress), []);
+    }
+
+    #[test]
+    fn a_replay_that_has_shown_one_member_to_have_run_may_show_the_next() {
+        let member = |id, client_urls| {
+            (
+                id,
+                Member {
+                    id,
+                    client_urls,
+                    ..Member::default()
+                },
+            )
+        };
+        let state = State {
+            members: [member(1, vec!["http://client".to_owned()]), member(2, Vec::new())].into(),
+            ..State::default()
+        };
+        let (cluster, progress) = (Cluster::new(ClusterId(1), MemberId(1), state), Progress::default());
+        progress.set_committed(RaftIndex(9));
+        assert_eq!(reported_members(&cluster, &progress).len(), 2);
+        progress.begin_replay(RaftIndex(9));
         assert_eq!(reported_members(&cluster, &progress), []);
     }
 }

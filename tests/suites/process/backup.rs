@@ -382,13 +382,15 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
 
 #[tokio::test]
 async fn a_member_on_an_empty_disk_begins_an_unrelated_history() {
-    let fixture = BackupMember::new(&["--backup-interval=1s", "--backup-keep=1s"]);
+    let mut fixture = BackupMember::new(&["--backup-interval=1s", "--backup-keep=1s"]);
     let member = fixture.spec.start();
     put(&member, Vec::new()).await;
     let revision = back_up(&member).await;
     member.kill();
     let real = fixture.histories().remove(0);
     fs::remove_dir_all(&fixture.spec.data).unwrap();
+    testkit::wait::wait_for_log(&fixture.spec.spawn(), "waiting to join a cluster", 1).await;
+    fixture.spec.bootstrap_as_etcd();
 
     let member = fixture.spec.start();
     let has_expired_its_own = async || {

@@ -107,6 +107,7 @@ async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
         format!("--cert-file={}", ca.path("server.pem")),
         format!("--key-file={}", ca.path("server.key")),
     ];
+    spec.bootstrap_as_etcd();
     let member = spec.spawn();
     let has = async |path: &str, text: &str| {
         let matches = async || {

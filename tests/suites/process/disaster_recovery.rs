@@ -180,10 +180,12 @@ async fn an_empty_member_does_not_take_a_restored_cluster_for_a_new_one() {
     }
     cluster.put(1, "other", "new").await;
 
+    let flags = cluster.specs[0].arguments.clone();
     cluster.specs[0].arguments.as_mut().unwrap().push("--auto-join=false".to_owned());
+    cluster.specs[0].bootstrap_as_etcd();
     assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
     assert!(cluster.log(0).contains("were restored from a snapshot"), "{}", cluster.log(0));
-    cluster.specs[0].arguments.as_mut().unwrap().pop();
+    cluster.specs[0].arguments = flags;
     cluster.restart(0);
     assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("old"));
 }

@@ -55,6 +55,7 @@ fn cluster_whose_last_member_cannot_dial(dir: &Path) -> Cluster {
         let mut flags = flags(index, &specs[index], "https", &initial, "new");
         flags.extend(ca.mtls_flags(certificate));
         configure(&mut specs[index], dir, index, &flags, ConfigStyle::Equals);
+        specs[index].bootstrap_as_etcd();
     }
     Cluster {
         members: specs.iter().map(|spec| Some(spec.spawn())).collect(),
@@ -86,6 +87,7 @@ async fn a_member_does_not_confirm_itself_at_the_address_of_another() {
     let initial = format!("m0=http://127.0.0.1:{port},m1=http://localhost:{port},m2=http://127.0.0.1:{absent}");
     let flags = flags(0, &spec, "http", &initial, "new");
     configure(&mut spec, dir.path(), 0, &flags, ConfigStyle::Equals);
+    spec.bootstrap_as_etcd();
     let member = spec.spawn();
     // One poll of its peers can fail by chance. The member polls several times between two campaigns.
     testkit::wait::wait_for_log(&member, CAMPAIGN, 3).await;

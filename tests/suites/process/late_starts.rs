@@ -100,6 +100,7 @@ fn add_flag(cluster: &mut Cluster, index: usize, flag: &str) {
 /// Starts two of three initial members, without `--auto-join`.
 async fn start_first_two(cluster: &mut Cluster) {
     (0..3).for_each(|index| add_flag(cluster, index, "--auto-join=false"));
+    cluster.specs.iter_mut().for_each(testkit::member::MemberSpec::bootstrap_as_etcd);
     (0..2).for_each(|index| cluster.restart(index));
     for index in 0..2 {
         cluster.put(index, "other", "value").await;

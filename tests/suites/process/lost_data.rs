@@ -27,6 +27,7 @@ async fn an_emptied_member_stays_out_until_it_is_added_again() {
     let _: pb::MemberRemoveResponse = cluster.call(0, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
     // After this, both members have applied the removal.
     cluster.put(1, "removed", "").await;
+    cluster.specs[2].bootstrap_as_etcd();
     let refusal = refused_start(&cluster, 2);
     assert!(refusal.contains("has been permanently removed"), "{refusal}");
     assert!(!cluster.specs[2].data.join("member/wal").exists());
@@ -68,6 +69,7 @@ async fn an_emptied_member_that_starts_first_does_not_vote() {
     cluster.put(0, "key", "acknowledged").await;
     [0, 2].into_iter().for_each(|index| cluster.kill(index));
     fs::remove_dir_all(&cluster.specs[2].data).unwrap();
+    cluster.specs[2].bootstrap_as_etcd();
     let mut emptied = cluster.specs[2].spawn();
     wait_for_log(&emptied, "created a new WAL", 2).await;
     cluster.restart(1);

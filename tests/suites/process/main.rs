@@ -6,6 +6,7 @@ mod auth;
 mod auto_join;
 mod backup;
 mod bad_sector;
+mod births;
 mod bootstrap_auth;
 mod client_failover;
 mod cold_disk;

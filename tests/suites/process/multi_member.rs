@@ -339,6 +339,7 @@ async fn a_member_cannot_be_bootstrapped_twice() {
     cluster.leader().await;
     cluster.kill(2);
     std::fs::remove_dir_all(&cluster.specs[2].data).expect("the directory is removed");
+    cluster.specs[2].bootstrap_as_etcd();
     let mut again = cluster.specs[2].spawn();
     assert_eq!(again.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = cluster.log(2);

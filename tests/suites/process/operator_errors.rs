@@ -133,6 +133,7 @@ async fn an_aliased_peer_url_is_logged_and_tolerated() {
     for (index, spec) in specs.iter_mut().enumerate() {
         let flags = flags(index, spec, "http", &initial, "new");
         configure(spec, dir.path(), index, &flags, ConfigStyle::Equals);
+        spec.bootstrap_as_etcd();
     }
     let mut cluster = Cluster {
         members: specs.iter().map(|spec| Some(spec.spawn())).collect(),

@@ -254,6 +254,7 @@ async fn a_new_member_holds_raft_messages_until_a_peer_confirms_this_very_proces
     const FOLLOWS: &str = "became follower at term 50";
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = unstarted(dir.path(), 3);
+    cluster.specs[0].bootstrap_as_etcd();
     cluster.restart(0);
     wait_while_running(&mut cluster, 0, "waiting for the other initial members", 1).await;
     let caller = Caller::new(cluster.specs[0].peer_port);

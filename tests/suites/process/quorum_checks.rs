@@ -112,6 +112,7 @@ async fn a_leader_without_followers_confirms_no_read_and_no_lease() {
 async fn two_voters_of_three_neither_add_a_voter_nor_remove_one_of_themselves() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = unstarted(dir.path(), 3);
+    cluster.specs.iter_mut().for_each(|spec| spec.bootstrap_as_etcd());
     (0..2).for_each(|index| cluster.restart(index));
     // Member 0 must know that member 1 has started, or it gives another reason.
     cluster.put(1, "key", "value").await;

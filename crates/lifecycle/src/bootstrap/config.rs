@@ -41,6 +41,8 @@ pub struct Config {
     pub birth: Birth,
     /// The label on which the initial members have agreed, if they have.
     pub agreed_birth: Option<Birth>,
+    /// See [`crate::Status::counted`].
+    pub counted: Vec<u64>,
     /// `--force-new-cluster`.
     pub force: Force,
     /// The feature gate `ForceBumpsRevision`.
@@ -113,6 +115,7 @@ impl Config {
             auto_join: false,
             birth: Birth::default(),
             agreed_birth: None,
+            counted: Vec::new(),
             force: Force::No,
             force_bumps_revision: true,
             decided: None,

@@ -14,7 +14,7 @@ use backend::Origin;
 use member::{DiskSnapshot, Member, MemberChange, State};
 use serde::{Deserialize, Serialize};
 use wal::{Opened, WalBatch};
-use world::{DynDisk, RecoveryPath, fail, mark};
+use world::{DynDisk, RecoveryPath, mark};
 
 use super::create::conf_entry;
 use super::database::{self, Database};
@@ -227,23 +227,19 @@ pub(super) fn finish(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         let start = (RaftIndex(commit + 1), api::Term(term));
         let mut birth = database.backend.origin().map(|origin| origin.birth);
         let mut applier = OfflineApplier::of(disk, database, config)?;
-        fail::point("forceBeforeApply");
         if applied <= commit {
             applier.apply_all(committed.iter().filter(|entry| entry.index() > applied))?;
-            fail::point("forceBeforeBirth");
             let origin = Origin {
                 cluster: owner.cluster,
                 birth: *birth.insert(config.birth),
             };
             applier.give_birth(origin, start, bump)?;
         }
-        fail::point("forceBeforeSnapshot");
         let snapshot = DiskSnapshot::of(&applier.members()?, start.0, start.1);
         snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
         let mut log = scan.open(config)?;
         log.wal.begin_anew(&Owner { birth, ..owner }.encode(), &snapshot.record())?;
         log.wal.close()?;
-        fail::point("forceAfterSnapshot");
     }
     record_completed(disk, config)
 }

@@ -67,6 +67,8 @@ pub struct Opened {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     pub birth: Option<Birth>,
+    /// See [`crate::Status::counted`].
+    pub counted: Vec<u64>,
     /// The replicator's initial state.
     pub start: Start,
     /// For a new member: the members of the cluster that it bootstraps or joins. The transport needs them before the
@@ -431,6 +433,7 @@ fn assemble(
         member_id: cluster.local_id(),
         cluster_id: cluster.cluster_id(),
         birth: recovered.birth,
+        counted: config.counted.clone(),
         start: recovered.start,
         initial_peers: recovered.initial_peers,
         members_at_commit: recovered.members_at_commit,

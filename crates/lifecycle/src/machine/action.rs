@@ -75,6 +75,7 @@ pub enum Entry {
         initial_cluster: Vec<(String, String)>,
         formation: u32,
         birth: Option<Birth>,
+        counted: Vec<u64>,
     },
     /// As the unstarted member that this cluster lists.
     Join(ExistingCluster),
@@ -88,7 +89,11 @@ impl Entry {
                 initial_cluster,
                 formation,
                 birth,
-            } => (config.initial_cluster, config.formation, config.agreed_birth) = (initial_cluster, formation, birth),
+                counted,
+            } => {
+                (config.initial_cluster, config.formation) = (initial_cluster, formation);
+                (config.agreed_birth, config.counted) = (birth, counted);
+            }
             Entry::Decided(decided) => config.decided = Some(decided),
             Entry::Join(cluster) => config.join(cluster),
         }

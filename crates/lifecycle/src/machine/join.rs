@@ -52,6 +52,8 @@ pub(super) struct Join {
     accepted: Option<ClusterId>,
     /// The last survey has found no trace of data here. The others may count this process as empty only then.
     is_blank: bool,
+    /// See [`crate::Status::vacancy`].
+    pub vacancy: u64,
     /// The names in `--initial-cluster` whose certificates this member does not allow.
     excluded: BTreeSet<String>,
     /// Why no leader can admit this process, if the last survey shows that.
@@ -71,6 +73,8 @@ struct Answers {
     by_name: Vec<(String, Answer)>,
     doubts: Vec<String>,
     failures: Vec<String>,
+    /// A member lists this vacancy among those that it has counted as empty.
+    is_counted: bool,
     /// `None` if only etcd and earlier releases respond.
     database_bytes: Option<u64>,
 }
@@ -116,6 +120,7 @@ impl Join {
         let (mut answers, mut counted) = (Answers::default(), BTreeSet::new());
         let listed = self.listed();
         self.excluded.clear();
+        self.config.counted.clear();
         let is_listed = |url: &String| listed.values().any(|urls| urls.contains(url));
         // A responder that can prove its cluster also vouches for the other members of that cluster.
         for response in &survey.responses {
@@ -140,12 +145,14 @@ impl Join {
             let answer = match self.accept(response, is_listed) {
                 Ok(Some(_)) if process.is_some_and(|process| !counted.insert(process)) => Ok(Answer::Silent),
                 Ok(Some(answer)) => {
+                    answers.is_counted |= status.counted.contains(&self.vacancy);
                     answers.database_bytes =
                         answers.database_bytes.max(Some(status.database_bytes).filter(|size| *size > 0));
                     self.unlisted.extend((!is_listed).then(|| response.url.clone()));
                     Ok(answer)
                 }
                 Ok(None) if is_listed && status.empty_for.is_some() => {
+                    self.config.counted.extend(status.vacancy);
                     identity::check_empty(&self.config, &name, status).map(|()| Answer::Empty)
                 }
                 Ok(None) => Ok(Answer::Silent),
@@ -226,6 +233,7 @@ impl Lifecycle {
             since_last_repair: None,
             accepted: None,
             is_blank: false,
+            vacancy: self.config.birth.0 ^ u64::from(self.settings.random) << 32 ^ self.now.as_nanos() as u64,
             excluded: BTreeSet::new(),
             lost_quorum: None,
             unlisted: BTreeSet::new(),
@@ -327,10 +335,11 @@ impl Lifecycle {
         let data = match join.unusable {
             Some(_) => Data::Unusable { since_last_repair },
             None if survey.local.has_leftovers => Data::Leftovers,
+            None if answers.is_counted => Data::Counted,
             None => Data::None,
         };
         join.config.join_existing = self.config.join_existing && !survey.local.has_ticket;
-        join.is_blank = data == Data::None;
+        join.is_blank = matches!(data, Data::None | Data::Counted);
         let step = next_step(&join.config, data, &answers.by_name);
         let needed = room_for(answers.database_bytes.unwrap_or(survey.local.database_bytes));
         match step {
@@ -402,6 +411,7 @@ impl Lifecycle {
             initial_cluster: join.config.initial_cluster,
             formation: join.config.formation,
             birth: join.config.agreed_birth,
+            counted: join.config.counted,
         })
     }
 

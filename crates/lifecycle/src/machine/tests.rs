@@ -90,7 +90,7 @@ fn empty(config: &Config) -> Status {
     Status {
         name: config.name.clone(),
         token: Some(token_hash(&config.initial_cluster_token)),
-        empty_for: joining(config, Event::Empty).empty_for(),
+        empty_for: super::identity::listing(config),
         ..Status::default()
     }
 }
@@ -324,6 +324,48 @@ fn the_founder_of_several_members_draws_a_formation() {
     decide(&mut lifecycle, &[("b", empty(&b)), ("c", empty(&c))], ROOMY);
     let action = lifecycle.feed(LATER, Event::Done(Ok(())));
     assert!(matches!(action, Action::Start(Entry::Form { formation: 77, .. })), "{action:?}");
+}
+
+/// The third member may fail before this one has heard of a quorum.
+#[test]
+fn a_member_follows_without_a_quorum_only_if_the_founder_has_seen_this_very_vacancy() {
+    let [a, b, c] = ["a", "b", "c"].map(|name| config(name, &["a", "b", "c"]));
+    let mut follower = joining(&b, Event::Empty);
+    let waiting = Status {
+        vacancy: follower.vacancy(),
+        ..empty(&b)
+    };
+    let mut founder = joining(&a, Event::Empty);
+    decide(&mut founder, &[("b", waiting), ("c", empty(&c))], ROOMY);
+    let Action::Start(Entry::Form { formation, counted, .. }) = founder.feed(LATER, Event::Done(Ok(()))) else {
+        panic!("a forms no cluster");
+    };
+    let ids = |config: &Config| {
+        derive_ids(&Config {
+            formation,
+            ..config.clone()
+        })
+        .unwrap()
+    };
+    let mut formed = running(&["a", "b", "c"], Some("etcd-cluster"));
+    let cluster = formed.cluster.as_mut().unwrap();
+    cluster.cluster_id = ids(&a).1;
+    for (member, config) in cluster.members.iter_mut().zip([&a, &b, &c]) {
+        member.id = ids(config).0.0;
+    }
+    cluster.members[1].client_urls.clear();
+    (formed.is_current, formed.counted) = (false, counted);
+    let mut later = joining(
+        &Config {
+            birth: api::Birth(b.birth.0 + 1),
+            ..b.clone()
+        },
+        Event::Empty,
+    );
+    for (lifecycle, follows) in [(&mut follower, true), (&mut later, false)] {
+        let action = decide(lifecycle, &[("a", formed.clone())], ROOMY);
+        assert_eq!(matches!(action, Some(Action::Start(Entry::Form { .. }))), follows, "{action:?}");
+    }
 }
 
 #[test]

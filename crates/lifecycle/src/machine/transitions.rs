@@ -150,6 +150,14 @@ impl Lifecycle {
         }
     }
 
+    /// See [`super::Status::vacancy`].
+    pub fn vacancy(&self) -> Option<u64> {
+        match &self.pending {
+            Pending::Join(join) => Some(join.vacancy),
+            _ => None,
+        }
+    }
+
     /// See [`super::Status::claim`]. The driver must publish it before it carries out the next action.
     pub fn claim(&self) -> Option<Claim> {
         self.claim

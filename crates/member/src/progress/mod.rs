@@ -48,6 +48,7 @@ pub struct Progress {
     failing_over: AtomicBool,
 
     committed: AtomicU64,
+    committed_at_start: AtomicU64,
     /// Copies from `position`, which a request reads without a lock.
     applied: AtomicU64,
     applied_term: AtomicU64,
@@ -104,6 +105,16 @@ impl Progress {
 
     pub fn set_committed(&self, index: RaftIndex) {
         self.committed.store(index.0, Ordering::Release);
+    }
+
+    /// Call it with the WAL's commit index, before any entry is applied.
+    pub fn begin_replay(&self, committed: RaftIndex) {
+        self.committed_at_start.store(committed.0, Ordering::Release);
+        self.set_committed(committed);
+    }
+
+    pub fn is_replaying(&self) -> bool {
+        self.applied().0 < self.committed_at_start.load(Ordering::Acquire)
     }
 
     /// The highest index whose effects readers can see.

@@ -113,7 +113,7 @@ impl Replicator {
         let config = raft_config(&start);
         let node = RawNode::new(config, storage).map_err(|error| StartError::Raft(error.to_string()))?;
         progress.set_term(Term(hard_state.term.unwrap_or(0)));
-        progress.set_committed(RaftIndex(hard_state.commit.unwrap_or(0)));
+        progress.begin_replay(RaftIndex(hard_state.commit.unwrap_or(0)));
         progress.snapshots.set_index(snapshot_index.0);
         progress.snapshots.note_recorded(snapshot_index.0);
         Ok(Replicator {

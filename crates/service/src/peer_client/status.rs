@@ -50,6 +50,10 @@ struct StatusMessage {
     birth: Option<u64>,
     #[prost(message, optional, tag = "16")]
     claim: Option<ClaimMessage>,
+    #[prost(fixed64, optional, tag = "17")]
+    vacancy: Option<u64>,
+    #[prost(fixed64, repeated, tag = "18")]
+    counted: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -70,6 +74,8 @@ pub fn encode_status(status: Status, members: Bytes) -> Bytes {
         reason: status.reason,
         token: status.token,
         empty_for: status.empty_for,
+        vacancy: status.vacancy,
+        counted: status.counted,
         member: status.member.map(|id| id.0),
         cluster: status.cluster.as_ref().map(|cluster| cluster.cluster_id.0),
         members,
@@ -111,6 +117,8 @@ pub fn decode_status(body: Bytes) -> Option<Status> {
         reason: message.reason,
         token: message.token,
         empty_for: message.empty_for,
+        vacancy: message.vacancy,
+        counted: message.counted,
         member: message.member.map(MemberId),
         cluster,
         lineage: None,

@@ -60,6 +60,8 @@ pub(crate) struct Healing {
     admits_without_tls: bool,
     /// See `lifecycle::Opened::is_restored`.
     pub is_restored: bool,
+    /// See `lifecycle::Status::counted`.
+    counted: Vec<u64>,
     loans: Arc<Semaphore>,
     loan: Arc<Mutex<Option<Loan>>>,
     /// Held during an admission, so that applicants take turns.
@@ -71,7 +73,13 @@ fn text(status: Status) -> String {
 }
 
 impl Healing {
-    pub(crate) fn new(node: Arc<Node>, config: &Config, files: RepairFiles, is_restored: bool) -> Healing {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        config: &Config,
+        files: RepairFiles,
+        is_restored: bool,
+        counted: Vec<u64>,
+    ) -> Healing {
         let is_rebuilt = node.backend.rebuilt_checksums().is_some() && node.store.revision() > 1;
         Healing {
             lacks_marker: is_rebuilt && files.is_verified(),
@@ -83,6 +91,7 @@ impl Healing {
             admits: config.auto_join,
             admits_without_tls: config.auto_join_insecure,
             is_restored,
+            counted,
             loans: Arc::new(Semaphore::new(1)),
             loan: Arc::default(),
             admissions: tokio::sync::Mutex::default(),
@@ -136,6 +145,8 @@ impl Healing {
             reason: node.condition.reason(),
             token: Some(self.token_hash),
             empty_for: None,
+            vacancy: None,
+            counted: self.counted.clone(),
             member: Some(node.member_id),
             cluster: Some(ExistingCluster {
                 cluster_id: node.cluster_id,

@@ -62,6 +62,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let lineage_files = LineageFiles::new(&disk, &config.data_dir_path().join("member"));
     let succession = Succession::start(lineage_files, opened.cluster_id, opened.member_id);
     let initial_peers = std::mem::take(&mut opened.initial_peers);
+    let counted = std::mem::take(&mut opened.counted);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, mut machines) = build_node(opened, config, clock, peers, &queues)?;
     if succession.lineage.as_ref().is_some_and(|lineage| lineage.is_forced()) {
@@ -96,7 +97,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         added.map_err(|error| RunError::Peers(error.to_string()))?;
     }
     Ok(Assembled {
-        healing: Healing::new(node.clone(), config, files.clone(), is_restored),
+        healing: Healing::new(node.clone(), config, files.clone(), is_restored, counted),
         prepared,
         node,
         transport,

@@ -298,6 +298,7 @@ fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<S
             reason: lifecycle.reason(),
             token: Some(token_hash(&config.initial_cluster_token)),
             empty_for: lifecycle.empty_for(),
+            vacancy: lifecycle.vacancy(),
             claim: lifecycle.claim(),
             ..Status::default()
         },

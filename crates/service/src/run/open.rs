@@ -331,6 +331,7 @@ pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluste
         auto_join: config.auto_join,
         birth: api::Birth(RandomState::new().hash_one(&config.name)),
         agreed_birth: None,
+        counted: Vec::new(),
         force: match (config.force_new_cluster, config.is_repeated("force-new-cluster")) {
             (false, _) => Force::No,
             (true, false) => Force::Once,

@@ -66,6 +66,12 @@ impl MemberSpec {
         MemberSpec::on_ports(dir, free_port(), free_port())
     }
 
+    /// Later starts without data follow etcd's rules: they found a cluster among any quorum, and exit instead of waiting.
+    pub fn bootstrap_as_etcd(&mut self) {
+        let flags = self.arguments.as_mut().unwrap_or(&mut self.extra);
+        flags.push("--strict-bootstrap=false".to_owned());
+    }
+
     pub fn on_ports(dir: &Path, client_port: u16, peer_port: u16) -> MemberSpec {
         MemberSpec {
             data: dir.join("data"),

@@ -247,6 +247,7 @@ impl Host {
         self.config.initial_cluster = config(number, options).initial_cluster;
         (self.config.join_existing, self.config.existing) = (false, None);
         (self.config.formation, self.config.agreed_birth) = (0, None);
+        self.config.counted.clear();
     }
 
     /// Gives a stopped host a disk without pending faults.

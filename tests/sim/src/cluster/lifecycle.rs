@@ -316,6 +316,8 @@ impl Cluster {
             name: target.config.name.clone(),
             token: Some(token_hash(&target.config.initial_cluster_token)),
             empty_for: process.lifecycle.empty_for(),
+            vacancy: process.lifecycle.vacancy(),
+            counted: target.config.counted.clone(),
             member: running.map(|running| running.member),
             cluster: running.map(|running| ExistingCluster {
                 cluster_id: running.parts.cluster_id,

@@ -8,7 +8,7 @@ use api::pb::raftpb;
 use api::{MemberId, RaftIndex, Term};
 use backend::{Backend, Batch, Bucket, schema};
 use lifecycle::{Config, Note, OpenError, Opened};
-use member::{Body, Committed, EntryKind, Member};
+use member::{Body, Member};
 use prost::Message;
 use serde_json::Value;
 

@@ -109,7 +109,7 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
 #[tokio::test]
 #[ignore = "long"]
 async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_histories() {
-    let fixture = BackupMember::new(&[]);
+    let fixture = BackupMember::new(&["--strict-bootstrap=false"]);
     let (data, early) = (&fixture.spec.data, fixture.dir.path().join("early"));
     let write = async || {
         let member = fixture.spec.start();
@@ -209,7 +209,7 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
     }
     fs::remove_dir_all(recreated.join("member/wal")).unwrap();
     for (dir, reason) in [
-        (restored, "restored or forced"),
+        (restored, "of another cluster"),
         (forced, "restored or forced"),
         (recreated, "only a lower revision"),
     ] {
@@ -298,11 +298,12 @@ async fn old_members_stop_for_a_recovery_from_the_backup() {
     follow(&dry_run(&fixture.url, &cluster.specs[0].data), "");
     cluster.restart(0);
     assert_eq!(cluster.get(0, "late", false).await.as_deref(), Some("2"));
-    let stops = |spec: &MemberSpec| {
-        assert!(spec.spawn().wait_for_exit(testkit::wait::WAIT_TIMEOUT).success());
+    let stops = async |spec: &MemberSpec| {
+        let _ = fs::remove_file(&spec.log);
+        testkit::wait::wait_for_log(&spec.spawn(), "this member is superseded", 1).await;
         fs::remove_file(spec.data.join("member/superseded")).unwrap();
     };
-    stops(&cluster.specs[2]);
+    stops(&cluster.specs[2]).await;
 
     // The next recovery has a directory of the first cluster, and the backup of the second.
     back_up(cluster.members[0].as_ref().unwrap()).await;
@@ -314,7 +315,7 @@ async fn old_members_stop_for_a_recovery_from_the_backup() {
     );
     cluster.restart(1);
     cluster.put(1, "last", "3").await;
-    stops(&cluster.specs[2]);
+    stops(&cluster.specs[2]).await;
 }
 
 #[tokio::test]
@@ -350,4 +351,25 @@ async fn a_directory_bridges_a_corrupt_segment_of_the_backup() {
         follow(&dry_run(&fixture.url, &data), "");
         assert_eq!(hashkv(&disk(), &data.join("member/snap/db"), 0).unwrap().revision, last, "{name}");
     }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_forced_cluster_is_backed_up_with_its_raised_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = BackupCluster::start(dir.path());
+    fixture.cluster.put(0, "key", "before").await;
+    fixture.wait_for_backup(0).await;
+    (0..3).for_each(|index| fixture.cluster.kill(index));
+    fixture.cluster.specs[0]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .push("--force-new-cluster".to_owned());
+    fixture.cluster.restart(0);
+    fixture.cluster.put(0, "key", "after").await;
+    fixture.wait_for_backup(0).await;
+    let restored = fixture.restore("restored", Until::Newest).unwrap();
+    assert!(restored.revision > lifecycle::REVISION_BUMP as i64);
+    assert_eq!(restored, fixture.hash(0).await);
 }

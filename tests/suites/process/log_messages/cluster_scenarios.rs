@@ -166,7 +166,13 @@ async fn expect_peer_rejection(dir: &Path, address: &str, extra_flags: &[(&'stat
 }
 
 pub(crate) async fn wrong_certificate_address(dir: &Path) {
-    expect_peer_rejection(dir, "127.0.0.2", &[], &["x509: certificate is valid for"]).await;
+    expect_peer_rejection(
+        dir,
+        "127.0.0.2",
+        &[("strict-bootstrap", "false")],
+        &["x509: certificate is valid for"],
+    )
+    .await;
 }
 
 pub(crate) async fn disallowed_peer_hostname(dir: &Path) {

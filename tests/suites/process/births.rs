@@ -1,0 +1,219 @@
+//! A force is spent by its first use, and a restore is a cluster of its own.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use api::pb::etcdserverpb as pb;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use testkit::certificates::TestCa;
+use testkit::cluster::{Cluster, MEMBER_ADD};
+use testkit::member::MemberSpec;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
+
+use crate::auto_join::{configured, wait_for_line};
+use crate::disaster_recovery::restore_options;
+
+const FORCE: &str = "--force-new-cluster";
+
+fn add_flags(cluster: &mut Cluster, index: usize, flags: &[&str]) {
+    let arguments = cluster.specs[index].arguments.as_mut().unwrap();
+    arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+}
+
+/// Members that have stopped after one write.
+async fn stopped(dir: &Path, count: usize) -> Cluster {
+    let fast = [("auto-join", "false"), ("heartbeat-interval", "50"), ("election-timeout", "500")];
+    let mut cluster = configured(dir, &vec![count; count], &fast.map(|(name, value)| (name, value.to_owned())));
+    (0..count).for_each(|index| cluster.restart(index));
+    cluster.put(0, "key", "old").await;
+    cluster.wait_for_convergence().await;
+    for member in &mut cluster.members {
+        member.take().unwrap().terminate();
+    }
+    cluster
+}
+
+fn peer_url(cluster: &Cluster, index: usize) -> String {
+    format!("http://127.0.0.1:{}", cluster.specs[index].peer_port)
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_flag_that_stays_in_the_unit_loses_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 3).await;
+    add_flags(&mut cluster, 0, &[FORCE, "--strict-reconfig-check=false"]);
+    cluster.restart(0);
+    assert!(cluster.status(0).await.header.unwrap().revision > lifecycle::REVISION_BUMP as i64);
+    for index in [1, 2] {
+        let add = pb::MemberAddRequest {
+            peer_ur_ls: vec![peer_url(&cluster, index)],
+            is_learner: false,
+        };
+        let _: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add).await;
+        fs::remove_dir_all(&cluster.specs[index].data).unwrap();
+        let listed: Vec<String> = (0..=index).map(|at| format!("m{at}={}", peer_url(&cluster, at))).collect();
+        add_flags(&mut cluster, index, &[&format!("--initial-cluster={}", listed.join(","))]);
+        cluster.restart(index);
+        cluster.put(index, "key", "grown").await;
+    }
+    cluster.kill(0);
+    cluster.put(1, "key", "missed").await;
+    (1..3).for_each(|index| cluster.kill(index));
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "so this is an ordinary start").await;
+    cluster.restart(1);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("missed"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_refused_force_does_not_succeed_by_a_retry() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 3).await;
+    (1..3).for_each(|index| cluster.restart(index));
+    cluster.put(1, "key", "missed").await;
+    add_flags(&mut cluster, 0, &[FORCE]);
+    assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    (1..3).for_each(|index| cluster.kill(index));
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "so this is an ordinary start").await;
+    cluster.restart(1);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("missed"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn of_two_survivors_that_are_forced_together_one_serves() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 2).await;
+    (0..2).for_each(|index| add_flags(&mut cluster, index, &[FORCE]));
+    (0..2).for_each(|index| cluster.restart(index));
+    let find_refused = async || {
+        (0..2)
+            .find(|index| cluster.log(*index).contains("still has a leader"))
+            .ok_or("neither")
+    };
+    let refused = until(find_refused, || cluster.log(0) + &cluster.log(1)).await;
+    assert!(!cluster.members[refused].take().unwrap().wait_for_exit(WAIT_TIMEOUT).success());
+    assert_eq!(cluster.get(1 - refused, "key", false).await.as_deref(), Some("old"));
+}
+
+fn restore(database: &Path, data_dir: &Path, index: usize, urls: &[String]) -> api::ClusterId {
+    let initial: Vec<String> = urls.iter().enumerate().map(|(at, url)| format!("m{at}={url}")).collect();
+    let options = restore_options(database, data_dir, index, &initial.join(","), urls[index].clone());
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    etcdutl::restore(&disk, &options, etcdutl::log_nowhere).unwrap();
+    etcdutl::data_dir_identity(data_dir).unwrap().0
+}
+
+#[tokio::test]
+async fn restored_hosts_have_one_cluster_id_exactly_if_they_have_the_same_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let [mut red, mut blue] = [
+        stopped(&made(dir.path(), "red"), 2).await,
+        stopped(&made(dir.path(), "blue"), 2).await,
+    ];
+    for (cluster, value) in [(&mut red, "red"), (&mut blue, "blue")] {
+        (0..2).for_each(|index| cluster.restart(index));
+        cluster.put(0, "key", value).await;
+        cluster.wait_for_convergence().await;
+        cluster.members.iter_mut().for_each(|member| _ = member.take().unwrap().terminate());
+    }
+    let urls = [0, 1].map(|index| peer_url(&red, index));
+    let restored = |cluster: &Cluster, index: usize| {
+        let data = &cluster.specs[index].data;
+        restore(&data.join("member/snap/db"), &data.with_extension("restored"), index, &urls)
+    };
+    let id = restored(&red, 0);
+    assert_eq!(restored(&red, 1), id);
+    assert_ne!(restored(&blue, 1), id);
+}
+
+fn made(parent: &Path, name: &str) -> std::path::PathBuf {
+    fs::create_dir(parent.join(name)).unwrap();
+    parent.join(name)
+}
+
+#[tokio::test]
+async fn a_quarantine_does_not_apply_to_restored_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 1).await;
+    let (data, restored) = (cluster.specs[0].data.clone(), dir.path().join("restored"));
+    restore(&data.join("member/snap/db"), &restored, 0, &[peer_url(&cluster, 0)]);
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    let files = lifecycle::Config::single("", data.clone(), "", "").repair_files(&disk);
+    let found = lifecycle::Quarantine::new(lifecycle::Evidence::Wal, "a test");
+    files.record(&found, std::time::Duration::ZERO).unwrap();
+    assert_eq!(files.quarantine().unwrap(), Some(found));
+    for name in ["member/snap", "member/wal"] {
+        fs::remove_dir_all(data.join(name)).unwrap();
+        fs::rename(restored.join(name), data.join(name)).unwrap();
+    }
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("old"));
+}
+
+#[tokio::test]
+async fn a_copied_wal_is_accepted_after_a_crash_before_the_first_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 1).await;
+    let (original, copy) = (cluster.specs[0].data.join("member/wal"), dir.path().join("wal"));
+    assert!(Command::new("cp").arg("-a").args([&original, &copy]).status().unwrap().success());
+    add_flags(
+        &mut cluster,
+        0,
+        &[&format!("--wal-dir={}", copy.display()), "--backend-batch-interval=1h"],
+    );
+    cluster.restart(0);
+    cluster.put(0, "key", "new").await;
+    cluster.kill(0);
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("new"));
+}
+
+/// m0 would be the founder. Its certificate is either not allowed, or not trusted.
+#[tokio::test]
+#[ignore = "long"]
+async fn only_a_name_that_is_not_allowed_leaves_a_member_out_of_a_founding() {
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    for (issuer, name) in [(&ca, "allowed"), (&ca, "excluded"), (&other_ca, "allowed")] {
+        issuer.issue_with_usages(name, &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    }
+    for (first_issuer, first_name) in [(&ca, "excluded"), (&other_ca, "allowed")] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = configured(dir.path(), &[3, 3, 3], &[("auto-join", "false".to_owned())]);
+        for (index, (issuer, name)) in [(first_issuer, first_name), (&ca, "allowed"), (&ca, "allowed")]
+            .into_iter()
+            .enumerate()
+        {
+            use_peer_tls(&mut cluster.specs[index], &ca, &issuer.path(name));
+            cluster.restart(index);
+        }
+        if first_name == "excluded" {
+            cluster.put(1, "key", "value").await;
+        } else {
+            let waits = async || ensure(cluster.log(1).contains("unknown authority"), "no cause is logged");
+            until(waits, || cluster.log(1)).await;
+            wait_for_line(&cluster, 1, "these members may have data: m0;").await;
+        }
+    }
+}
+
+/// `certificate` is the path of the certificate and its key, without their endings.
+fn use_peer_tls(spec: &mut MemberSpec, ca: &TestCa, certificate: &str) {
+    let arguments = spec.arguments.as_mut().unwrap();
+    for flag in arguments
+        .iter_mut()
+        .filter(|flag| flag.contains("peer-urls=") || flag.contains("initial-cluster="))
+    {
+        *flag = flag.replace("http:", "https:");
+    }
+    arguments.extend([
+        format!("--peer-cert-file={certificate}.pem"),
+        format!("--peer-key-file={certificate}.key"),
+        format!("--peer-trusted-ca-file={}", ca.path("ca.pem")),
+        "--peer-cert-allowed-cn=allowed".to_owned(),
+    ]);
+}
