@@ -93,3 +93,16 @@ async fn a_member_does_not_confirm_itself_at_the_address_of_another() {
     testkit::wait::wait_for_log(&member, CAMPAIGN, 3).await;
     assert!(spec.data.join("member/unconfirmed").exists());
 }
+
+/// Its next start would take that snapshot for the one that a restore writes.
+#[tokio::test]
+#[ignore = "long"]
+async fn no_disk_snapshot_precedes_the_first_election() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut spec = crate::peer_identity::unstarted(dir.path(), 3).specs.remove(0);
+    spec.bootstrap_as_etcd();
+    spec.arguments.as_mut().unwrap().push("--snapshot-count=1".to_owned());
+    testkit::wait::wait_for_log(&spec.spawn(), CAMPAIGN, 2).await;
+    let files = std::fs::read_dir(spec.data.join("member/snap")).unwrap();
+    assert_eq!(files.map(|file| file.unwrap().file_name()).collect::<Vec<_>>(), ["db"]);
+}

@@ -351,7 +351,9 @@ impl Applier {
         // A donor that hangs must not let the WAL fill the disk. The repair begins again if a snapshot overtakes its copy.
         let is_held = self.parts.progress.snapshots.is_held()
             && self.bytes_since_snapshot < self.parts.snapshot_bytes.saturating_mul(4).max(self.parts.backend.size());
-        if !due || is_held || index <= self.snapshot_at || index > self.parts.consistent_index {
+        // A snapshot from before the first election is how a restored member is recognized.
+        let has_elected = term.0 > 1;
+        if !due || is_held || !has_elected || index <= self.snapshot_at || index > self.parts.consistent_index {
             return;
         }
         self.snapshot_at = index;

@@ -231,7 +231,7 @@ fn damaged_members_repair_themselves() {
 
 #[test]
 fn an_interrupted_repair_leaves_no_image_in_the_way_of_the_next() {
-    holds_on_path(61, &with_damage(), "a repair found the database of an interrupted install");
+    holds_on_path(329, &with_damage(), "a repair found the database of an interrupted install");
 }
 
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
@@ -303,7 +303,7 @@ fn overwritten_entries_stay_overwritten() {
 #[test]
 fn watch_has_no_gap_during_snapshot_install() {
     let path = "watchers ran while a snapshot from beyond a compaction was installed";
-    holds_on_path(15, &of_members(3), path);
+    holds_on_path(23, &of_members(3), path);
 }
 
 #[test]
