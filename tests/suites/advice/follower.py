@@ -68,9 +68,13 @@ class Operator:
         pending = [host for host in self._hosts if host.name not in self.story.served]
         commands = dict.fromkeys(pending, 0)
 
+        def has_given_up(host: Host) -> bool:
+            waits_to_be_added = "waiting to join" in host.log() and _advice(host, "etcdctl member") is not None
+            return not host.is_running() or (waits_to_be_added and not self._cluster.topology.auto_join)
+
         def needs_operator() -> bool:
             pending[:] = [host for host in pending if not self._serves(host)]
-            return not pending or not all(host.is_running() for host in pending)
+            return not pending or any(has_given_up(host) for host in pending)
 
         while True:
             # A member that runs may still repair or replace itself.
@@ -78,7 +82,7 @@ class Operator:
                 self._note_timeout(pending)
             if not pending:
                 return
-            host = min(pending, key=lambda host: (host.is_running(), commands[host]))
+            host = min(pending, key=lambda host: (not has_given_up(host), commands[host]))
             self._stop([host])
             command = _advice(host, "etcdctl member")
             if not command:

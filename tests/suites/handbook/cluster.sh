@@ -58,5 +58,5 @@ judge() { # ORDER: what the client that writes all the time has to say
   [[ $verdict == kept:* ]] || fail "the cluster did not keep its word"
 }
 id_of() { # HOST NAME: a member's id
-  try "$1" "etcdctl member list" | awk -F', ' -v name="$2" '$3 == name { print $1 }'
+  await "$1" "etcdctl member list" ", $2, " | awk -F', ' -v name="$2" '$3 == name { print $1 }'
 }

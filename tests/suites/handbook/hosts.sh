@@ -94,11 +94,3 @@ ended() { # HOST: its member ends by itself, well
   wait "${member_pid[$1]}" || fail "etcd on $1 ended with $?"
 }
 
-refuses() { # HOST EXPECTED: its member ends by itself and says why, and what to do
-  local code=0 said
-  wait "${member_pid[$1]}" || code=$?
-  ((code != 0)) || fail "etcd on $1 did not refuse"
-  said=$(tail -n 1 "$HANDBOOK_FOLDER/$1.log")
-  printf '%s\n' "$said"
-  grep -qE -- "$2" <<<"$said" || fail "it did not say: $2"
-}

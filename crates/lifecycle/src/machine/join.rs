@@ -21,6 +21,7 @@ use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response,
 use crate::bootstrap::Config;
 use crate::join::{Answer, Data, Step, next_step};
 use crate::repair::Quarantine;
+use crate::shell::shell_word;
 use crate::survey::ExistingCluster;
 
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -188,7 +189,7 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
 
 /// The reason to wait if only an operator can admit this process.
 fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool) -> String {
-    let (name, urls) = (&config.name, config.peer_urls.join(","));
+    let (name, word, urls) = (&config.name, shell_word(&config.name), shell_word(config.peer_urls.join(",")));
     let is_unheard = |member: &Member| member.name == *name && !member.has_run() && !cluster.is_restored;
     if cluster.awaits(&config.peer_urls) || (!has_quorum && cluster.members.iter().any(is_unheard)) {
         return "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, \
@@ -200,14 +201,14 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool
         let command = if former.is_learner {
             format!("remove {}", former.id())
         } else {
-            format!("replace {name} --peer-urls={urls}")
+            format!("replace {word} --peer-urls={urls}")
         };
         format!(
-            "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run: etcdctl \
-             member {command}"
+            "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run `etcdctl \
+             member {command}`"
         )
     } else {
-        format!("its cluster does not list it. To add it, run: etcdctl member add {name} --learner --peer-urls={urls}")
+        format!("its cluster does not list it. To add it, run `etcdctl member add {word} --learner --peer-urls={urls}`")
     };
     if has_quorum {
         return admission;
