@@ -100,14 +100,6 @@ impl SideFile {
         self.disk.sync_name(&self.path)
     }
 
-    /// As [`SideFile::create`], for a file that may hold a record.
-    pub(crate) fn clear(&self) -> io::Result<()> {
-        let file = self.disk.open(&self.path, OpenMode::CreateIfMissing(MODE))?;
-        file.set_len(0)?;
-        file.sync_data()?;
-        self.disk.sync_name(&self.path)
-    }
-
     pub(crate) fn remove(&self) -> io::Result<()> {
         if self.exists()? {
             self.disk.remove_file(&self.path)?;

@@ -130,7 +130,7 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     } else if config.join_existing {
         "no running cluster responds, and --initial-cluster-state is existing. Mount this member's volume, or start the \
          other members. Only to begin a new, empty cluster: run install.sh --new-cluster on each host, or start each \
-         member once with --initial-cluster-state=new"
+         member once with that setting changed to new"
             .to_owned()
     } else if data == Data::Leftovers {
         format!(
@@ -160,7 +160,8 @@ fn without_them(config: &Config) -> &'static str {
     if config.auto_join {
         "Only if they have never run and cannot start: remove them from --initial-cluster on all members"
     } else {
-        "Only if they have never run and cannot start: start the other members once with --strict-bootstrap=false"
+        "Only if they have never run and cannot start: start the other members once with --strict-bootstrap=false, or \
+         change ETCD_STRICT_BOOTSTRAP if that is set"
     }
 }
 

@@ -217,3 +217,29 @@ fn use_peer_tls(spec: &mut MemberSpec, ca: &TestCa, certificate: &str) {
         "--peer-cert-allowed-cn=allowed".to_owned(),
     ]);
 }
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_recovery_from_before_a_force_repeats_none_of_its_revisions() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 3).await;
+    add_flags(&mut cluster, 0, &[FORCE]);
+    cluster.restart(0);
+    cluster.put(0, "key", "forced").await;
+    let issued = cluster.status(0).await.header.unwrap().revision;
+    cluster.members[0].take().unwrap().terminate();
+    let (data, output) = (cluster.specs[0].data.clone(), dir.path().join("recovered"));
+    fs::remove_file(data.join("member/snap/db")).unwrap();
+    let request = etcdutl::Recover {
+        data_dir: data.clone(),
+        compare: Vec::new(),
+        output_dir: Some(output.clone()),
+        bump_revision: lifecycle::REVISION_BUMP,
+    };
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    etcdutl::recover(&disk, &request, &Default::default(), etcdutl::log_nowhere).unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(output, data).unwrap();
+    cluster.restart(0);
+    assert!(cluster.status(0).await.header.unwrap().revision > issued);
+}

@@ -173,6 +173,9 @@ async fn a_late_member_of_a_restored_cluster_receives_its_keys() {
     start_first_two(&mut cluster).await;
     assert_third_is_refused(&cluster, EXISTING);
     add_flag(&mut cluster, 2, EXISTING);
+    // A member that joins needs no token.
+    add_flag(&mut cluster, 2, "--initial-cluster-token=other");
+    add_flag(&mut cluster, 2, "--strict-bootstrap=true");
     cluster.restart(2);
     assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
 }

@@ -243,3 +243,38 @@ async fn a_member_that_replays_its_wal_confirms_no_emptied_one() {
     cluster.restart(2);
     wait_for_line(&cluster, 0, "has already been bootstrapped").await;
 }
+
+#[tokio::test]
+#[ignore = "long"]
+async fn tickets_also_found_a_cluster_without_a_missing_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[3, 3, 3]);
+    for index in 0..2 {
+        add_flag(&mut cluster, index, "--initial-cluster-state=existing");
+        cluster.specs[index].bootstrap_as_etcd();
+        let member_dir = cluster.specs[index].data.join("member");
+        std::fs::create_dir_all(&member_dir).unwrap();
+        std::fs::write(member_dir.join("ticket"), "").unwrap();
+        cluster.restart(index);
+    }
+    cluster.put(0, "key", "value").await;
+}
+
+#[tokio::test]
+async fn an_added_member_finds_itself_by_its_entry_in_the_list() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[1, 2]);
+    cluster.restart(0);
+    cluster.put(0, "key", "value").await;
+    let [first, second] = [0, 1].map(|index| cluster.specs[index].peer_port);
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![format!("http://localhost:{second}")],
+        is_learner: false,
+    };
+    let _: pb::MemberAddResponse = cluster.call(0, testkit::cluster::MEMBER_ADD, &add).await;
+    let listed = format!("--initial-cluster=m0=http://127.0.0.1:{first},m1=http://localhost:{second}");
+    add_flag(&mut cluster, 1, &listed);
+    add_flag(&mut cluster, 1, "--initial-cluster-state=existing");
+    cluster.restart(1);
+    assert_eq!(cluster.get(1, "key", false).await.unwrap(), "value");
+}

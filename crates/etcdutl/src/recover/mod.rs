@@ -171,7 +171,15 @@ pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logg
             origin: backup.origin,
             ancestry: Ancestry::read(disk, Predecessor::new(cluster, birth, own.id(), state), dirs),
         };
-        build(disk, surviving_data, own, &output, request.bump_revision, logger)?
+        let skipped = ours
+            .iter()
+            .map(|found| found.overview.log.bumps_after(choice.plan.last.index))
+            .max();
+        let bump = match request.bump_revision {
+            0 => 0,
+            bump => bump.saturating_add(skipped.unwrap_or(0)),
+        };
+        build(disk, surviving_data, own, &output, bump, logger)?
     };
     Ok(format!(
         "{report}\n{}\n{}\n{ignored}{}{}\n{outcome}. {}",

@@ -9,6 +9,7 @@ use world::DynDisk;
 
 use super::{ExistingCluster, Force, OpenError};
 use crate::decide::Decided;
+use crate::files::{Name, SideFile};
 use crate::repair::RepairFiles;
 
 /// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
@@ -188,6 +189,15 @@ impl Config {
             initial_cluster.extend(member.peer_urls.iter().map(|url| (name.clone(), url.clone())));
         }
         (self.initial_cluster, self.join_existing, self.existing) = (initial_cluster, true, Some(existing));
+    }
+
+    /// Whether `install.sh --new-cluster` has allowed one founding, whatever `--initial-cluster-state` says.
+    ///
+    /// # Errors
+    /// From the disk.
+    pub fn has_ticket(&self, disk: &world::DynDisk) -> Result<bool, OpenError> {
+        let ticket = SideFile::new(disk, &self.member_dir(), Name::Ticket);
+        ticket.exists().map_err(self.disk_error())
     }
 
     /// 5 s plus two election timeouts.

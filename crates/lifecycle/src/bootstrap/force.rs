@@ -8,6 +8,8 @@
 //! A force has happened once [`begin`] has committed the removals of the others. Every start then runs [`finish`] before
 //! anything is served, with or without the flag.
 
+use std::io::ErrorKind;
+
 use api::pb::raftpb::Entry;
 use api::{MemberId, RaftIndex};
 use backend::Origin;
@@ -43,6 +45,10 @@ enum Use {
     /// It has completed with the doubled flag.
     Overridden,
     Refused,
+    /// The member has started without the flag since the forces in the lineage with this checksum.
+    Dropped {
+        lineage: u32,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -77,10 +83,10 @@ pub(crate) fn record_refused(disk: &DynDisk, config: &Config) -> Result<(), Open
     record(disk, config, Use::Refused)
 }
 
-/// A force by 0.4.0 has left only its lineage.
-fn has_forced_lineage(disk: &DynDisk, config: &Config) -> bool {
-    let lineage = LineageFiles::new(disk, &config.member_dir()).lineage();
-    lineage.is_ok_and(|lineage| lineage.is_some_and(|lineage| lineage.is_forced()))
+/// The checksum of the lineage, if that shows a force. One by 0.4.0 leaves no other trace.
+fn forced_lineage(disk: &DynDisk, config: &Config) -> Option<u32> {
+    let lineage = LineageFiles::new(disk, &config.member_dir()).lineage().ok().flatten()?;
+    lineage.is_forced().then(|| crc32c::crc32c(&lineage.encode()))
 }
 
 impl Config {
@@ -93,15 +99,19 @@ impl Config {
             return Ok(self.force);
         }
         let used = match marker(disk, self).read::<Marker>().map_err(self.disk_error())? {
-            Content::Valid(marker) => marker.used,
-            Content::Missing if has_forced_lineage(disk, self) => Use::Completed,
-            Content::Missing | Content::Empty => return Ok(self.force),
-            Content::Invalid => Use::Refused,
+            Content::Valid(marker) => Some(marker.used),
+            Content::Missing => None,
+            Content::Empty | Content::Invalid => Some(Use::Refused),
         };
+        let forced = forced_lineage(disk, self);
         Ok(match (used, self.force) {
-            (Use::Begun { .. }, force) | (Use::Completed | Use::Refused, force @ Force::Twice) => force,
-            (Use::Completed | Use::Overridden, _) => Force::Completed,
-            (Use::Refused, _) => Force::Spent,
+            (Some(Use::Overridden), _) => Force::Completed,
+            (Some(Use::Begun { .. }), force) | (Some(Use::Completed | Use::Refused), force @ Force::Twice) => force,
+            (Some(Use::Completed), _) => Force::Completed,
+            (Some(Use::Refused), _) => Force::Spent,
+            (Some(Use::Dropped { lineage }), force) if forced == Some(lineage) => force,
+            (Some(Use::Dropped { .. }) | None, Force::Once) if forced.is_some() => Force::Completed,
+            (Some(Use::Dropped { .. }) | None, force) => force,
         })
     }
 }
@@ -112,11 +122,18 @@ pub(super) fn record_start(disk: &DynDisk, config: &Config, is_successor: bool) 
     match config.force {
         Force::Once | Force::Twice => record_completed(disk, config),
         Force::Completed | Force::Spent => Ok(()),
-        // Without a marker, the lineage would count as one.
-        Force::No if is_successor && has_forced_lineage(disk, config) => {
-            marker(disk, config).clear().map_err(config.disk_error())
-        }
-        Force::No => marker(disk, config).remove().map_err(config.disk_error()),
+        Force::No => match forced_lineage(disk, config) {
+            Some(lineage) if is_successor => match record(disk, config, Use::Dropped { lineage }) {
+                // The flag then stays spent. That must not keep the member from starting, and freeing space.
+                Err(OpenError::Disk { error, .. })
+                    if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+                {
+                    Ok(())
+                }
+                result => result,
+            },
+            _ => marker(disk, config).remove().map_err(config.disk_error()),
+        },
     }
 }
 

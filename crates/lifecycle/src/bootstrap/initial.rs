@@ -2,7 +2,7 @@
 //!
 //! These are pure checks. The driver resolves names and queries the running members beforehand.
 
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 use member::Member;
 
 use super::assessment::without_data;
@@ -169,7 +169,9 @@ fn is_initial(config: &Config, existing: &ExistingCluster, member: &Member) -> b
     // A member that joins needs no token. The cluster ID then shows whether all members are still the initial ones.
     let mut ids: Vec<MemberId> = existing.members.iter().map(Member::id).collect();
     ids.sort_unstable();
-    differs_only_by_formation || member::derive_cluster_id(&ids) == existing.cluster_id
+    // A restore derives that ID from the data too. A shadow is the only added member that could look initial.
+    let is_restored_voter = existing.birth == Some(Birth(existing.cluster_id.0)) && !member.is_learner;
+    differs_only_by_formation || is_restored_voter || member::derive_cluster_id(&ids) == existing.cluster_id
 }
 
 /// Whether this member says `existing`, and is an initial one that the cluster has never heard from. Its empty Raft log

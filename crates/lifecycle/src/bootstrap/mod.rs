@@ -199,11 +199,8 @@ fn owner_of(metadata: &[u8]) -> Result<Owner, OpenError> {
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     prepare_dirs(disk, config)?;
     force::finish(disk, config)?;
-    let ticket = SideFile::new(disk, &config.member_dir(), Name::Ticket);
-    let has_ticket = ticket.exists().map_err(config.disk_error())?;
     let config = &Config {
         force: config.remaining_force(disk)?,
-        join_existing: config.join_existing && (config.existing.is_some() || !has_ticket),
         ..config.clone()
     };
     let mut notes = Vec::new();
@@ -254,9 +251,9 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     }
     create::finish(disk, config, &mut log, member_id, cluster_id, &database)?;
     // The WAL now has this member's place in a cluster.
-    if has_ticket {
-        ticket.remove().map_err(config.disk_error())?;
-    }
+    SideFile::new(disk, &config.member_dir(), Name::Ticket)
+        .remove()
+        .map_err(config.disk_error())?;
     if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
         // This member has joined a running cluster, or has followed a leader, perhaps while it ran etcd. The
         // first-contact check is only for an initial member that has done neither.

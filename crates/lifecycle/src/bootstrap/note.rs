@@ -66,7 +66,7 @@ impl std::fmt::Display for Note {
             ),
             Note::ForceSpent => f.write_str(
                 "--force-new-cluster is spent, so this is an ordinary start: remove the flag. To force again, start this \
-                 member once without the flag, and then with it",
+                 member once without the flag, and then with it. While the cluster has two voters, each start forces again",
             ),
             Note::KeysWithoutLease(count) => write!(f, "{count} keys are attached to a lease that does not exist"),
         }

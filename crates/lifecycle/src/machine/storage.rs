@@ -14,7 +14,6 @@ use crate::bootstrap::assessment::{Overview, has_leftovers};
 use crate::bootstrap::salvage::salvage;
 use crate::bootstrap::{self, Config, OpenError, Unconfirmed, force, repair};
 use crate::decide::Spent;
-use crate::files::{Name, SideFile};
 use crate::repair::{Evidence, Quarantine, RepairFiles};
 use crate::succession::LineageFiles;
 
@@ -94,7 +93,6 @@ impl Storage {
     pub fn inspect(&self, unix_time: Duration) -> Local {
         let has_segment_room = |free| free >= self.config.wal_options.segment_bytes / 2;
         let has_wal = bootstrap::has_log(&self.disk, &self.config).unwrap_or(false);
-        let ticket = SideFile::new(&self.disk, &self.config.member_dir(), Name::Ticket);
         Local {
             free_bytes: self.free_bytes().map_or(0, |free| {
                 free.saturating_add(self.files.reclaimable_bytes() + self.leftover_bytes())
@@ -106,7 +104,7 @@ impl Storage {
             since_last_repair: self.files.since_last_repair(unix_time),
             is_replacing: self.files.is_replacing(),
             has_verdict: self.lineage_files().is_superseded().unwrap_or(true),
-            has_ticket: ticket.exists().unwrap_or(false),
+            has_ticket: self.config.has_ticket(&self.disk).unwrap_or(false),
             has_leftovers: !has_wal && has_leftovers(&self.disk, &self.config).unwrap_or(true),
         }
     }

@@ -128,9 +128,12 @@ pub(crate) async fn open(
     entry: Entry,
     force: Force,
 ) -> Result<Result<Opened, Event>, RunError> {
-    let prepared = config::discover(prepared).await?.unwrap_or_else(|| prepared.clone());
+    let mut prepared = config::discover(prepared).await?.unwrap_or_else(|| prepared.clone());
+    let (clock, disk, peers) = (OsClock::default(), disk(&prepared.config), peers.clone());
+    if member_config(&prepared, None).has_ticket(&disk)? {
+        prepared.config.initial_cluster_state = "new".to_owned();
+    }
     let config = &prepared.config;
-    let (clock, disk, peers) = (OsClock::default(), disk(config), peers.clone());
     // A shadow forms no cluster anyway, and a discovery token forms only one.
     let is_strict = config.strict_bootstrap && !config.shadow && config.discovery_endpoints.is_empty();
     let surveys_peers = config.auto_join || is_strict;
@@ -313,11 +316,18 @@ pub(crate) fn pairs(cluster: &InitialCluster) -> Vec<(String, String)> {
 pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> lifecycle::Config {
     let config = &prepared.config;
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
+    let join_existing = config.initial_cluster_state == "existing";
+    // As in etcd, a member that an operator has added finds itself by its entry in the list, whatever it advertises.
+    let own_entry = prepared.initial_cluster.members().get(&config.name);
+    let peer_urls = match own_entry {
+        Some(listed) if join_existing && !config.auto_join => listed,
+        _ => &config.initial_advertise_peer_urls,
+    };
     lifecycle::Config {
         name: config.name.clone(),
         data_dir: config.data_dir_path(),
         wal_dir: (!config.wal_dir.is_empty()).then(|| config.wal_dir_path()),
-        peer_urls: texts(&config.initial_advertise_peer_urls),
+        peer_urls: texts(peer_urls),
         client_urls: if config.shadow {
             Vec::new()
         } else {
@@ -326,7 +336,7 @@ pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluste
         initial_cluster: pairs(&prepared.initial_cluster),
         initial_cluster_token: config.initial_cluster_token.clone(),
         formation: 0,
-        join_existing: config.initial_cluster_state == "existing",
+        join_existing,
         existing,
         auto_join: config.auto_join,
         birth: api::Birth(RandomState::new().hash_one(&config.name)),

@@ -139,6 +139,15 @@ fn a_flag_is_spent_until_a_start_without_it() {
     // 0.4.0 leaves only the lineage.
     disk.remove_file("/data/member/force".as_ref()).unwrap();
     assert_eq!(remaining(Force::Once), Force::Completed);
+
+    // It also does so after a rollback, when an older marker exists.
+    assert!(!is_spent(Force::No));
+    let path = "/data/member/predecessor".as_ref();
+    let mut lineage = lifecycle::Lineage::decode(&disk.read_file(path).unwrap()).unwrap();
+    lineage.predecessors.push(lineage.predecessors[0].clone());
+    disk.remove_file(path).unwrap();
+    disk.install_file(path, &lineage.encode()).unwrap();
+    assert_eq!(remaining(Force::Once), Force::Completed);
 }
 
 /// The only member of a cluster with this birth, after a write.

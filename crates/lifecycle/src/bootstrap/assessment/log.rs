@@ -108,6 +108,18 @@ impl Run {
     }
 }
 
+impl Log {
+    /// How much forces may have raised the revision after the entry `index`. No entry shows that.
+    pub fn bumps_after(&self, index: u64) -> u64 {
+        let forces = if index < self.last.index {
+            self.owners.len().saturating_sub(1)
+        } else {
+            0
+        };
+        forces as u64 * crate::REVISION_BUMP
+    }
+}
+
 fn described_member(entry: &Entry) -> Option<Member> {
     if entry.r#type() != EntryType::EntryConfChange {
         return None;
