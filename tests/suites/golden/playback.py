@@ -39,6 +39,12 @@ class Reason:
         return all(self.checks[field](json.loads(want), json.loads(got)) for field, want, got in fields)
 
 
+BIRTH = Reason(
+    "ours also names the cluster's birth",
+    answer_headers=lambda want, got: got.pop("Quorate-Birth", None) is not None and got == want,
+)
+
+
 def equals(value):
     return lambda _, got: got == value
 
