@@ -36,6 +36,8 @@ pub struct Config {
     /// no WAL ([`super::has_log`]): a joining member finds its ID there, and a member of a new cluster must not have
     /// started there before.
     pub existing: Option<ExistingCluster>,
+    /// `--discovery-srv`. Its records have no names, so `initial_cluster` numbers the other members.
+    pub is_listed_by_dns: bool,
     /// `--auto-join`.
     pub auto_join: bool,
     /// The label of a cluster that this start founds alone or forces. It must be random.
@@ -115,6 +117,7 @@ impl Config {
             existing: None,
             auto_join: false,
             birth: Birth::default(),
+            is_listed_by_dns: false,
             agreed_birth: None,
             counted: Vec::new(),
             force: Force::No,

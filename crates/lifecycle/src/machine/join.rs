@@ -55,8 +55,6 @@ pub(super) struct Join {
     is_blank: bool,
     /// See [`crate::Status::vacancy`].
     pub vacancy: u64,
-    /// The names in `--initial-cluster` whose certificates this member does not allow.
-    excluded: BTreeSet<String>,
     /// Why no leader can admit this process, if the last survey shows that.
     lost_quorum: Option<String>,
     /// Unlisted members of that cluster. They stop calling once they have removed this member's former ID.
@@ -120,7 +118,6 @@ impl Join {
     fn answers(&mut self, survey: &Survey) -> Answers {
         let (mut answers, mut counted) = (Answers::default(), BTreeSet::new());
         let listed = self.listed();
-        self.excluded.clear();
         self.config.counted.clear();
         let is_listed = |url: &String| listed.values().any(|urls| urls.contains(url));
         // A responder that can prove its cluster also vouches for the other members of that cluster.
@@ -133,14 +130,15 @@ impl Join {
             let Some(response) = survey.responses.iter().find(|response| urls.contains(&response.url)) else {
                 let failures = survey.failures.iter().filter(|failure| urls.contains(&failure.url));
                 answers.failures.extend(failures.clone().map(|failure| failure.reason.clone()));
-                if failures.filter(|failure| failure.is_excluded).count() == urls.len() {
-                    self.excluded.insert(name);
-                } else {
+                // A peer whose certificate has no allowed name is left out.
+                if failures.filter(|failure| failure.is_excluded).count() < urls.len() {
                     answers.by_name.push((name, Answer::Silent));
                 }
                 continue;
             };
             let (status, is_listed) = (&response.status, is_listed(&response.url));
+            let names_itself = self.config.is_listed_by_dns && ![&self.config.name[..], ""].contains(&&status.name[..]);
+            let name = if names_itself { status.name.clone() } else { name };
             // Two clusters can have the same member ID. If the second one passed for a repeat, it would go unnoticed.
             let process = status.cluster.as_ref().map(|cluster| cluster.cluster_id).zip(status.member);
             let answer = match self.accept(response, is_listed) {
@@ -235,7 +233,6 @@ impl Lifecycle {
             accepted: None,
             is_blank: false,
             vacancy: self.config.birth.0 ^ u64::from(self.settings.random) << 32 ^ self.now.as_nanos() as u64,
-            excluded: BTreeSet::new(),
             lost_quorum: None,
             unlisted: BTreeSet::new(),
             surveyed: BTreeSet::new(),
@@ -358,7 +355,7 @@ impl Lifecycle {
                 let reason = lost.unwrap_or_else(|| manual_admission(&self.config, &cluster, is_current));
                 self.wait_to_join(join, reason, REFUSAL_INTERVAL)
             }
-            Step::Found { is_first: true } => self.found(join),
+            Step::Found { is_first: true } => self.found(join, &answers),
             Step::Found { is_first: false } => {
                 self.advance(join, Stage::CheckBackup { is_founder: false }, Action::CheckBackup)
             }
@@ -388,9 +385,9 @@ impl Lifecycle {
     }
 
     /// All listed members are empty. The one with the first name forms the cluster, and the others follow.
-    fn found(&mut self, join: Box<Join>) -> Action {
-        let mut others = join.listed().into_keys().filter(|name| !join.excluded.contains(name));
-        let founder = others.next().filter(|first| *first < self.config.name);
+    fn found(&mut self, join: Box<Join>, answers: &Answers) -> Action {
+        let others = answers.by_name.iter().map(|(name, _)| name);
+        let founder = others.min().filter(|first| **first < self.config.name);
         if join.surveyed_at < join.listens_until {
             let rest = join.listens_until.saturating_sub(self.now);
             return self.survey(join, rest.min(POLL_INTERVAL), &[]);

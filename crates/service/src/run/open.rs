@@ -338,6 +338,7 @@ pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluste
         formation: 0,
         join_existing,
         existing,
+        is_listed_by_dns: !config.discovery_srv.is_empty(),
         auto_join: config.auto_join,
         birth: api::Birth(RandomState::new().hash_one(&config.name)),
         agreed_birth: None,
