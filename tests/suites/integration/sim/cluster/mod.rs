@@ -209,7 +209,7 @@ fn with_damage() -> Settings {
 #[test]
 #[ignore = "long"]
 fn damaged_members_repair_themselves() {
-    let totals = run_passing_seeds(10_000..10_100, &with_damage());
+    let totals = run_passing_seeds(10_000..10_130, &with_damage());
     for path in [
         "a quarantined leader transferred leadership",
         "a damaged database was replaced",
@@ -286,7 +286,7 @@ fn empty_store_raises_no_false_corrupt_alarm() {
 #[test]
 fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(3998, &with_operations(2, Operations::ChangeMembers), path);
+    holds_on_path(2467, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
@@ -297,7 +297,7 @@ fn unrevoked_expired_lease_is_not_reported_as_not_found() {
 
 #[test]
 fn overwritten_entries_stay_overwritten() {
-    holds_on_path(83, &of_members(3), "a member started with overwritten entries after its snapshot");
+    holds_on_path(71, &of_members(3), "a member started with overwritten entries after its snapshot");
 }
 
 #[test]
