@@ -210,6 +210,10 @@ impl Host {
             String::from("--initial-cluster-token=lab"),
             format!("--listen-metrics-urls=http://{}:{METRICS_PORT}", address(self.number)),
         ]);
+        if self.is_stray {
+            // By default, it would notice its old cluster, and wait.
+            spec.bootstrap_as_etcd();
+        }
         let own = ["all".to_owned(), format!("m{}", self.number)];
         let given = own.iter().filter_map(|name| scenario.settings.get(name)).flatten();
         let given = given.map(|setting| setting.replace("$DIR", &self.dir.display().to_string()));
