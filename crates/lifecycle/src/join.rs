@@ -79,7 +79,10 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     {
         return Step::Wait(Obstacle::Repeated.to_string());
     }
-    let ids = derive_ids(config).ok().filter(|_| !matches!(data, Data::Unusable { .. }));
+    let ids = match data {
+        Data::Unusable { .. } => None,
+        Data::None | Data::Counted | Data::Leftovers => derive_ids(config).ok(),
+    };
     let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
     let quorum = |cluster: &ExistingCluster| cluster.members.iter().filter(|member| !member.is_learner).count() / 2 + 1;
     let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
