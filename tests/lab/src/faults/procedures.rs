@@ -229,7 +229,8 @@ fn swap(site: &Site, host: u8, release: Release, back_at: Time, span: &OpenSpan)
         let data = format!("--data-dir={}", site.host(host).data().display());
         let report = site.etcdutl(&["recover", "--dry-run", "--ignore-backup", &data]);
         let report = report.unwrap_or_else(|error| error.to_string());
-        if !report.contains("intact") {
+        let is_wal_intact = |line: &str| line.split_whitespace().take(2).eq(["WAL", "intact,"]);
+        if !report.lines().any(is_wal_intact) {
             // A scrub passes over earlier damage to entries that a restart does not need, but etcd reads them.
             ensure!(report.contains("WAL"), "{report}");
             span.cancel(&format!("left m{host} alone: {report}"));
