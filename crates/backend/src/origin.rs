@@ -27,7 +27,7 @@ impl Origin {
     }
 
     /// A damaged tag counts as none, because it must not pass for another cluster's.
-    fn of(tag: Tag) -> Option<Origin> {
+    pub fn of(tag: Tag) -> Option<Origin> {
         let number = |at: usize| Some(u64::from_le_bytes(*tag[at..].first_chunk()?));
         let origin = Origin {
             cluster: ClusterId(number(4)?),

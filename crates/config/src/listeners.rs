@@ -32,6 +32,15 @@ pub(super) fn check(config: &Config) -> Result<Tls, StartupError> {
     })
 }
 
+/// For a tool that calls other members as this one would.
+///
+/// # Errors
+/// The peer certificates are unusable.
+pub fn peer_dialler(config: &Config) -> Result<net::Dialler, String> {
+    let (_, (settings, trust)) = check_peers(config).map_err(|error| error.reason)?;
+    Ok(net::Dialler::new(settings, trust).from_address(config.member_local_address()))
+}
+
 type PeerTls = (Option<Arc<ServerTls>>, (TlsSettings, Trust));
 
 fn check_peers(config: &Config) -> Result<PeerTls, StartupError> {

@@ -81,6 +81,22 @@ pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
     Ok(line.config)
 }
 
+/// For a tool: the settings with which a member would start. It turns off this process's log below errors.
+///
+/// # Errors
+/// The first invalid setting.
+pub fn of_stopped_member(flags: &[String], environment: &[(String, String)]) -> Result<Config, String> {
+    log::install(log::Logger::new(log::Level::Error, log::Format::Console, log::Sinks::stderr()));
+    let mut line = CommandLine::new();
+    let rest = goflag::parse(flags, &mut line).map_err(|error| error.to_string())?;
+    if let Some(extra) = rest.first() {
+        return Err(LoadError::ExtraArgument(extra.clone()).to_string());
+    }
+    resolve(&mut line, environment).map_err(|failure| failure.to_string())?;
+    super::startup::apply_derived_defaults(&mut line.config);
+    Ok(line.config)
+}
+
 /// Flushes the log and prints to stdout. Ignores errors, because the reader may have closed it (`etcd --help | head`).
 pub fn print_stdout(text: &str) {
     telemetry::log::flush();

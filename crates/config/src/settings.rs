@@ -464,6 +464,13 @@ impl Config {
         }
     }
 
+    /// Whether the flags list other members, or use discovery to find them.
+    pub fn names_others(&self) -> bool {
+        let listed = compat::initial_cluster::InitialCluster::parse(&self.initial_cluster);
+        let discovers = !self.discovery_srv.is_empty() || !self.discovery_endpoints.is_empty();
+        discovers || listed.is_ok_and(|listed| listed.members().len() > 1)
+    }
+
     /// Whether a flag was set explicitly: on the command line, by a variable or in the configuration file.
     pub fn is_set(&self, flag: &str) -> bool {
         self.set.contains(flag)

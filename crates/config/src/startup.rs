@@ -84,7 +84,7 @@ pub fn prepare(mut config: Config) -> Result<Prepared, StartupError> {
 }
 
 /// Fills in the defaults that depend on other settings or on the host.
-fn apply_derived_defaults(config: &mut Config) {
+pub(crate) fn apply_derived_defaults(config: &mut Config) {
     let defaults = Config::new();
     let host = default_host();
     let listens_everywhere =

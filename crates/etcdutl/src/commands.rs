@@ -2,6 +2,7 @@
 
 mod backups;
 mod cluster;
+mod recover;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, stderr};
@@ -15,7 +16,6 @@ use compat::zap::{Level, field};
 use world::{DynDisk, OsDisk};
 
 use crate::print::{self, Format};
-use crate::recover::{self, Recover, recover};
 use crate::restore::{Restore, restore};
 use crate::{Failure, defrag, disk_test, files, hashkv, log, migrate, status};
 
@@ -200,73 +200,8 @@ Exit status: 0 if the 99th percentile is under etcd's limit of 10 ms, otherwise 
             run: Some(run_migrate),
             ..Command::new("migrate", "Migrates a data directory to the storage schema of another etcd version")
         },
-        Command {
-            flags: &[
-                DATA_DIR,
-                Flag::new(
-                    "compare",
-                    Kind::List,
-                    "",
-                    "Data directories of other surviving members; the most up-to-date data is used (repeatable)",
-                ),
-                Flag::new("wal-dir", Kind::Text, "", "The member's --wal-dir, if it has one"),
-                Flag::new(
-                    "compare-wal-dir",
-                    Kind::List,
-                    "",
-                    "The --wal-dir of each --compare directory, in the same order",
-                ),
-                Flag::new(
-                    "name",
-                    Kind::Text,
-                    "",
-                    "The member to recover as; empty means the one that the WAL names",
-                ),
-                Flag::new(
-                    "backup",
-                    Kind::Text,
-                    "",
-                    "The cluster's --backup-to; empty means the one that the data directory names",
-                ),
-                Flag::new(
-                    "from-backup",
-                    Kind::Text,
-                    "",
-                    "Use the backup history at this URL in place of the databases",
-                ),
-                IDENTITY,
-                Flag::new(
-                    "ignore-backup",
-                    Kind::Bool,
-                    "false",
-                    "Recover even if the backup holds later writes",
-                ),
-                Flag::new(
-                    "dry-run",
-                    Kind::Bool,
-                    "false",
-                    "Examine the directories and print the plan; write nothing",
-                ),
-                Flag::new(
-                    "output-dir",
-                    Kind::Text,
-                    "",
-                    "The new data directory; empty means DATA-DIR.recovered, or DATA-DIR/recovered for a mount point",
-                ),
-                Flag::new(
-                    "bump-revision",
-                    Kind::Uint64,
-                    "1000000000",
-                    "Add this number to the latest revision, so that clients never see revisions decrease; 0 adds \
-                     nothing",
-                ),
-            ],
-            run: Some(run_recover),
-            ..Command::new(
-                "recover",
-                "Creates a new cluster from the surviving data directories of one that has lost quorum",
-            )
-        },
+        recover::RECOVER,
+        recover::REJOIN,
         Command {
             run: Some(run_version),
             ..Command::new("version", "Prints the version of etcdutl")
@@ -403,40 +338,6 @@ fn run_migrate(_: &[OsString], flags: &Values) -> Result<String, Failure> {
     wait_for_lock(&files::database_of(data_dir), flags);
     migrate::migrate(&disk(), data_dir, flags.text("target-version"), flags.flag("force"), log::log_line)?;
     Ok(String::new())
-}
-
-fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    if let Some(extra) = arguments.first() {
-        let text = format!("unexpected argument {extra:?}: give further data directories with --compare");
-        return Err(Failure::arguments(text));
-    }
-    let request = Recover {
-        // Drops a trailing slash, so that a suffix can be appended to the name.
-        data_dir: Path::new(flags.text("data-dir")).components().collect(),
-        compare: flags.list("compare").iter().map(PathBuf::from).collect(),
-        output_dir: path(flags.text("output-dir")),
-        bump_revision: flags.uint("bump-revision"),
-    };
-    let options = recover::RecoverOptions {
-        wal_dir: path(flags.text("wal-dir")),
-        compare_wal_dirs: flags.list("compare-wal-dir").iter().map(PathBuf::from).collect(),
-        name: Some(flags.text("name").to_owned()).filter(|name| !name.is_empty()),
-        is_dry_run: flags.flag("dry-run"),
-        backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
-        ignores_backup: flags.flag("ignore-backup"),
-    };
-    world::survive_read_errors().map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
-    match flags.text("from-backup") {
-        "" if flags.given("from-backup") => Err(Failure::arguments("--from-backup needs a backup's URL")),
-        "" => recover(&disk(), &request, &options, log::log_line),
-        url => recover::from_backup::recover(
-            &disk(),
-            &request,
-            &options,
-            &backups::url(url.as_ref(), flags),
-            log::log_line,
-        ),
-    }
 }
 
 fn run_disk_test(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {

@@ -29,6 +29,10 @@ pub(crate) fn owner(path: &Path) -> Option<u32> {
     std::fs::metadata(path).map(|found| found.uid()).ok()
 }
 
+pub(crate) fn write_failure(path: &Path) -> impl Fn(std::io::Error) -> Failure {
+    move |error| Failure::new(errno::at_path("write", path, &error))
+}
+
 /// A file's size in bytes. A missing file fails with etcd's message.
 pub(crate) fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
     let found = disk.open(path, OpenMode::Read).and_then(|file| file.len());

@@ -1,7 +1,7 @@
 //! Offline operations on snapshot files, data directories and continuous backups.
 //!
 //! This is the library of the `etcdutl` binary. `etcdctl snapshot restore` and `snapshot status`, which runbooks still
-//! use, call it too. It never connects to a member. The operations fail at once on a database that a member has locked;
+//! use, call it too. Only `recover --undo` connects to a member. The operations fail at once on a database that a member has locked;
 //! the commands `defrag`, `migrate` and `hashkv` first wait up to `--timeout`.
 //!
 //! | Module | Job |
@@ -11,6 +11,7 @@
 //! | `disk_test` | measures whether a disk is fast enough for a WAL |
 //! | `restore` | creates a data directory for a new cluster from a snapshot or a backup |
 //! | `recover` | creates a one-member cluster from the survivors of a lost quorum |
+//! | `in_place` | exchanges a stopped member's files: `recover --in-place`, `rejoin` and `recover --undo` |
 //! | `backup` | lists, verifies, searches and exports continuous backups |
 //! | `status`, `hashkv`, `keys` | inspect a database file |
 //! | `defrag`, `migrate` | change the database of a stopped member |
@@ -25,6 +26,7 @@ mod disk_test;
 mod failure;
 mod files;
 mod hashkv;
+mod in_place;
 mod keys;
 mod log;
 mod migrate;
@@ -45,6 +47,6 @@ pub use migrate::migrate;
 pub use print::{Format, printable, shell_word};
 pub use progress::Progress;
 pub use recover::identity::{data_dir_identity, ends_with_removal};
-pub use recover::{Recover, RecoverOptions, recover};
+pub use recover::{InPlace, Recover, RecoverOptions, recover};
 pub use restore::{Restore, restore, restore_backup};
 pub use status::{Status, status};

@@ -27,7 +27,6 @@ pub(crate) enum Name {
     Repaired,
     Replacing,
     Unconfirmed,
-    /// An installer allows one founding.
     Ticket,
 }
 
@@ -54,7 +53,7 @@ impl Name {
 
 /// What a file holds that should be a record.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Content<T> {
+pub enum Content<T> {
     Missing,
     Empty,
     /// It is corrupt, or of a later release.
@@ -77,17 +76,18 @@ struct Versioned {
 }
 
 #[derive(Clone)]
-pub(crate) struct SideFile {
+pub struct SideFile {
     disk: DynDisk,
     pub path: PathBuf,
 }
 
 impl SideFile {
     pub(crate) fn new(disk: &DynDisk, member_dir: &Path, name: Name) -> SideFile {
-        SideFile {
-            disk: disk.clone(),
-            path: member_dir.join(name.path()),
-        }
+        SideFile::at(disk, member_dir.join(name.path()))
+    }
+
+    pub fn at(disk: &DynDisk, path: PathBuf) -> SideFile {
+        SideFile { disk: disk.clone(), path }
     }
 
     pub(crate) fn exists(&self) -> io::Result<bool> {
@@ -100,7 +100,7 @@ impl SideFile {
         self.disk.sync_name(&self.path)
     }
 
-    pub(crate) fn remove(&self) -> io::Result<()> {
+    pub fn remove(&self) -> io::Result<()> {
         if self.exists()? {
             self.disk.remove_file(&self.path)?;
             self.disk.sync_name(&self.path)?;
@@ -108,7 +108,7 @@ impl SideFile {
         Ok(())
     }
 
-    pub(crate) fn read<T: DeserializeOwned>(&self) -> io::Result<Content<T>> {
+    pub fn read<T: DeserializeOwned>(&self) -> io::Result<Content<T>> {
         if !self.exists()? {
             return Ok(Content::Missing);
         }
@@ -124,7 +124,7 @@ impl SideFile {
     }
 
     /// Replaces the file atomically. `record` must have the field `version`.
-    pub(crate) fn write(&self, record: &impl Serialize) -> io::Result<()> {
+    pub fn write(&self, record: &impl Serialize) -> io::Result<()> {
         let temporary = SideFile {
             path: self.path.with_extension("tmp"),
             ..self.clone()
@@ -136,7 +136,7 @@ impl SideFile {
         temporary.rename_to(self)
     }
 
-    pub(crate) fn rename_to(&self, other: &SideFile) -> io::Result<()> {
+    pub fn rename_to(&self, other: &SideFile) -> io::Result<()> {
         self.disk.rename(&self.path, &other.path)?;
         self.disk.sync_name(&other.path)?;
         self.disk.sync_name(&self.path)

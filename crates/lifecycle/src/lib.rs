@@ -4,10 +4,10 @@
 //! Like `member`, this crate reads no clock, starts no thread and opens no file directly. [`bootstrap::open`] builds
 //! the state machines of `member` from a data directory, and [`machine::Lifecycle`] decides when they run.
 
+mod admission;
 mod bootstrap;
 mod decide;
 mod files;
-mod join;
 mod lineage;
 mod machine;
 mod owner;
@@ -18,11 +18,12 @@ mod scrub;
 mod shell;
 mod succession;
 mod survey;
+mod ticket;
 
+pub use admission::{Admissions, Admit};
 pub use bootstrap::assessment::{
     Assessment, Base, Overview, Plan, Run, Source, accept_command, rollback_warning, unused_path,
 };
-pub use bootstrap::default_member::check_not_default_member;
 pub use bootstrap::offline::OfflineApplier;
 pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
 pub use bootstrap::restore::{RestoredCluster, unfinished_log};
@@ -32,12 +33,12 @@ pub use bootstrap::{
     is_empty, open,
 };
 pub use decide::{Decision, Force, Inquiry, REVISION_BUMP};
-pub use join::{Admissions, Admit};
+pub use files::{Content, SideFile};
 pub use lineage::{Lineage, Predecessor};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};
 pub use machine::{
     Action, Damage, End, Entry, Event, Failure, Health, Level, Lifecycle, Local, Observation, Offer, Part, Phase,
-    Settings, State, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments,
+    Ready, Settings, Startup, State, Storage, Survey, Task, corruption_to_salvage, drop_obsolete_segments, start,
 };
 pub use owner::Owner;
 pub use recheck::{Recheck, RecheckStep};
@@ -47,3 +48,4 @@ pub use scrub::{Scrub, ScrubProgress};
 pub use shell::shell_word;
 pub use succession::{LineageFiles, Observer, Suspect, Verdict};
 pub use survey::{Claim, ExistingCluster, Response, Status, reported_members, token_hash};
+pub use ticket::{Invitation, Ticket, TicketFile};

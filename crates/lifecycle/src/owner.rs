@@ -8,7 +8,7 @@ use backend::{Backend, Origin};
 use prost::Message;
 use world::DynDisk;
 
-/// etcd's WAL metadata, with a field that etcd skips.
+/// etcd's WAL metadata, with fields that etcd skips.
 #[derive(Clone, PartialEq, Message)]
 struct Metadata {
     #[prost(uint64, optional, tag = "1")]
@@ -17,6 +17,30 @@ struct Metadata {
     cluster: Option<u64>,
     #[prost(fixed64, optional, tag = "101")]
     birth: Option<u64>,
+    #[prost(uint64, optional, tag = "102")]
+    forced_at: Option<u64>,
+    #[prost(uint64, optional, tag = "103")]
+    bump: Option<u64>,
+}
+
+/// What a force has done to the database at an index that has no entry. A replay of the WAL repeats it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Forced {
+    pub index: u64,
+    pub bump: u64,
+    pub origin: Option<Origin>,
+}
+
+impl Forced {
+    /// The last force before the segment that has this metadata.
+    pub(crate) fn decode(metadata: &[u8]) -> Option<Forced> {
+        let (owner, metadata) = (Owner::decode(metadata).ok()?, Metadata::decode(metadata).ok()?);
+        Some(Forced {
+            index: metadata.forced_at?,
+            bump: metadata.bump(),
+            origin: owner.origin(),
+        })
+    }
 }
 
 /// The member that a WAL belongs to.
@@ -37,11 +61,13 @@ impl Owner {
         })
     }
 
-    pub(crate) fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self, forced: Option<Forced>) -> Vec<u8> {
         let metadata = Metadata {
             member: Some(self.member.0),
             cluster: Some(self.cluster.0),
             birth: self.birth.map(u64::from),
+            forced_at: forced.map(|forced| forced.index),
+            bump: forced.map(|forced| forced.bump),
         };
         metadata.encode_to_vec()
     }

@@ -49,7 +49,6 @@ const LOCAL: Local = Local {
     since_last_repair: None,
     is_replacing: false,
     has_verdict: false,
-    has_ticket: false,
     has_leftovers: false,
 };
 
@@ -242,7 +241,7 @@ impl Driver {
     fn run(mut self, first: Event, rng: &mut FuzzRng<'_>) {
         let settings = Settings {
             repairs: true,
-            asks_for_promotion: true,
+            stays_learner: false,
             random: 77,
             backup: None,
         };
@@ -409,7 +408,7 @@ impl Driver {
             Task::InstallCopy { .. } => assert!(self.is_copy_verified, "an incomplete or unverified copy is installed"),
             Task::Salvage => return Event::Salvaged(Err("no commit is intact".to_owned())),
             Task::Record(_) | Task::Release | Task::MarkReplacing | Task::SetAside(_) | Task::DiscardUnconfirmed => {}
-            Task::Spend(_) | Task::EndVerdict => {}
+            Task::Spend(_) | Task::EndVerdict | Task::SpendTicket => {}
         }
         Event::Done(Ok(()))
     }
@@ -420,7 +419,7 @@ pub(crate) fn joins() -> Iteration {
     Box::new(move |rng| {
         let damage = rng.one_in(3).then(|| Quarantine::new(Evidence::Wal, "a CRC differs"));
         let first = match damage.clone() {
-            None => Event::Empty,
+            None => Event::Empty(None),
             Some(found) => Event::StartFailed(Some(Damage {
                 found,
                 is_read_error: false,
@@ -452,7 +451,7 @@ pub(crate) fn repairs() -> Iteration {
             peer_urls: vec![url("b")],
         };
         let first = if rng.one_in(2) {
-            Event::Started(None)
+            Event::Started(None, None)
         } else {
             Event::StartFailed(Some(Damage {
                 found: found.clone(),

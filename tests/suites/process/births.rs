@@ -16,11 +16,6 @@ use crate::disaster_recovery::restore_options;
 
 const FORCE: &str = "--force-new-cluster";
 
-fn add_flags(cluster: &mut Cluster, index: usize, flags: &[&str]) {
-    let arguments = cluster.specs[index].arguments.as_mut().unwrap();
-    arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
-}
-
 /// Members that have stopped after one write.
 async fn stopped(dir: &Path, count: usize) -> Cluster {
     let fast = [("auto-join", "false"), ("heartbeat-interval", "50"), ("election-timeout", "500")];
@@ -38,12 +33,21 @@ fn peer_url(cluster: &Cluster, index: usize) -> String {
     format!("http://127.0.0.1:{}", cluster.specs[index].peer_port)
 }
 
+/// The first member has missed a write, and starts with its flag while the others are down.
+async fn assert_retry_is_ordinary(mut cluster: Cluster) {
+    (1..3).for_each(|index| cluster.kill(index));
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "so this is an ordinary start").await;
+    cluster.restart(1);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("missed"));
+}
+
 #[tokio::test]
 #[ignore = "long"]
 async fn a_flag_that_stays_in_the_unit_loses_no_write() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = stopped(dir.path(), 3).await;
-    add_flags(&mut cluster, 0, &[FORCE, "--strict-reconfig-check=false"]);
+    cluster.add_flags(0, &[FORCE, "--strict-reconfig-check=false"]);
     cluster.restart(0);
     assert!(cluster.status(0).await.header.unwrap().revision > lifecycle::REVISION_BUMP as i64);
     for index in [1, 2] {
@@ -54,17 +58,13 @@ async fn a_flag_that_stays_in_the_unit_loses_no_write() {
         let _: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add).await;
         fs::remove_dir_all(&cluster.specs[index].data).unwrap();
         let listed: Vec<String> = (0..=index).map(|at| format!("m{at}={}", peer_url(&cluster, at))).collect();
-        add_flags(&mut cluster, index, &[&format!("--initial-cluster={}", listed.join(","))]);
+        cluster.add_flags(index, &[&format!("--initial-cluster={}", listed.join(","))]);
         cluster.restart(index);
         cluster.put(index, "key", "grown").await;
     }
     cluster.kill(0);
     cluster.put(1, "key", "missed").await;
-    (1..3).for_each(|index| cluster.kill(index));
-    cluster.restart(0);
-    wait_for_line(&cluster, 0, "so this is an ordinary start").await;
-    cluster.restart(1);
-    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("missed"));
+    assert_retry_is_ordinary(cluster).await;
 }
 
 #[tokio::test]
@@ -74,13 +74,9 @@ async fn a_refused_force_does_not_succeed_by_a_retry() {
     let mut cluster = stopped(dir.path(), 3).await;
     (1..3).for_each(|index| cluster.restart(index));
     cluster.put(1, "key", "missed").await;
-    add_flags(&mut cluster, 0, &[FORCE]);
+    cluster.add_flags(0, &[FORCE]);
     assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
-    (1..3).for_each(|index| cluster.kill(index));
-    cluster.restart(0);
-    wait_for_line(&cluster, 0, "so this is an ordinary start").await;
-    cluster.restart(1);
-    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("missed"));
+    assert_retry_is_ordinary(cluster).await;
 }
 
 #[tokio::test]
@@ -88,7 +84,7 @@ async fn a_refused_force_does_not_succeed_by_a_retry() {
 async fn of_two_survivors_that_are_forced_together_one_serves() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = stopped(dir.path(), 2).await;
-    (0..2).for_each(|index| add_flags(&mut cluster, index, &[FORCE]));
+    (0..2).for_each(|index| cluster.add_flags(index, &[FORCE]));
     (0..2).for_each(|index| cluster.restart(index));
     let find_refused = async || {
         (0..2)
@@ -161,11 +157,7 @@ async fn a_copied_wal_is_accepted_after_a_crash_before_the_first_commit() {
     let mut cluster = stopped(dir.path(), 1).await;
     let (original, copy) = (cluster.specs[0].data.join("member/wal"), dir.path().join("wal"));
     assert!(Command::new("cp").arg("-a").args([&original, &copy]).status().unwrap().success());
-    add_flags(
-        &mut cluster,
-        0,
-        &[&format!("--wal-dir={}", copy.display()), "--backend-batch-interval=1h"],
-    );
+    cluster.add_flags(0, &[&format!("--wal-dir={}", copy.display()), "--backend-batch-interval=1h"]);
     cluster.restart(0);
     cluster.put(0, "key", "new").await;
     cluster.kill(0);
@@ -220,10 +212,10 @@ fn use_peer_tls(spec: &mut MemberSpec, ca: &TestCa, certificate: &str) {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn a_recovery_from_before_a_force_repeats_none_of_its_revisions() {
+async fn a_lost_database_is_rebuilt_across_a_force() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = stopped(dir.path(), 3).await;
-    add_flags(&mut cluster, 0, &[FORCE]);
+    cluster.add_flags(0, &[FORCE]);
     cluster.restart(0);
     cluster.put(0, "key", "forced").await;
     let issued = cluster.status(0).await.header.unwrap().revision;
@@ -242,4 +234,5 @@ async fn a_recovery_from_before_a_force_repeats_none_of_its_revisions() {
     fs::rename(output, data).unwrap();
     cluster.restart(0);
     assert!(cluster.status(0).await.header.unwrap().revision > issued);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("forced"));
 }

@@ -93,13 +93,9 @@ async fn a_member_that_was_restored_without_flags_restarts_after_a_disk_snapshot
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 
-fn add_flag(cluster: &mut Cluster, index: usize, flag: &str) {
-    cluster.specs[index].arguments.as_mut().unwrap().push(flag.to_owned());
-}
-
 /// Starts two of three initial members, without `--auto-join`.
 async fn start_first_two(cluster: &mut Cluster) {
-    (0..3).for_each(|index| add_flag(cluster, index, "--auto-join=false"));
+    (0..3).for_each(|index| cluster.add_flags(index, &["--auto-join=false"]));
     cluster.specs.iter_mut().for_each(testkit::member::MemberSpec::bootstrap_as_etcd);
     (0..2).for_each(|index| cluster.restart(index));
     for index in 0..2 {
@@ -138,14 +134,14 @@ async fn a_late_initial_member_joins_once_even_if_a_peer_has_missed_that() {
                 .success()
         );
         cluster.restart(0);
-        add_flag(&mut cluster, 2, EXISTING);
-        add_flag(&mut cluster, 2, auto_join);
+        cluster.add_flags(2, &[EXISTING]);
+        cluster.add_flags(2, &[auto_join]);
         cluster.restart(2);
         assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
 
         cluster.kill(2);
         fs::remove_dir_all(&cluster.specs[2].data).unwrap();
-        add_flag(&mut cluster, 2, "--auto-join=false");
+        cluster.add_flags(2, &["--auto-join=false"]);
         assert_third_is_refused(&cluster, "has been started before");
 
         (0..2).for_each(|index| cluster.kill(index));
@@ -172,10 +168,10 @@ async fn a_late_member_of_a_restored_cluster_receives_its_keys() {
     }
     start_first_two(&mut cluster).await;
     assert_third_is_refused(&cluster, EXISTING);
-    add_flag(&mut cluster, 2, EXISTING);
+    cluster.add_flags(2, &[EXISTING]);
     // A member that joins needs no token.
-    add_flag(&mut cluster, 2, "--initial-cluster-token=other");
-    add_flag(&mut cluster, 2, "--strict-bootstrap=true");
+    cluster.add_flags(2, &["--initial-cluster-token=other"]);
+    cluster.add_flags(2, &["--strict-bootstrap=true"]);
     cluster.restart(2);
     assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
 }
@@ -203,7 +199,7 @@ async fn a_snapshot_replaces_the_data_of_a_member_that_has_missed_a_restore() {
     let database = database_with_key(dir.path()).await;
     let flags = [("initial-cluster-token", "restored"), ("snapshot-catchup-entries", "20")];
     let mut cluster = configured(dir.path(), &[3, 3, 3], &flags.map(|(name, value)| (name, value.to_owned())));
-    (0..3).for_each(|index| add_flag(&mut cluster, index, "--auto-join=false"));
+    (0..3).for_each(|index| cluster.add_flags(index, &["--auto-join=false"]));
     (0..3).for_each(|index| cluster.restart(index));
     cluster.put(2, "key", "before the restore").await;
     (0..3).rev().for_each(|index| cluster.kill(index));
@@ -233,7 +229,7 @@ async fn a_member_that_alone_was_restored_is_refused_until_all_are() {
     let dir = tempfile::tempdir().unwrap();
     let database = database_with_key(dir.path()).await;
     let mut cluster = configured(dir.path(), &[3, 3, 3], &[("initial-cluster-token", "restored".to_owned())]);
-    (0..3).for_each(|index| add_flag(&mut cluster, index, "--auto-join=false"));
+    (0..3).for_each(|index| cluster.add_flags(index, &["--auto-join=false"]));
     (0..3).for_each(|index| cluster.restart(index));
     cluster.put(2, "key", "before the restore").await;
     cluster.wait_for_convergence().await;
@@ -251,13 +247,13 @@ async fn a_member_that_alone_was_restored_is_refused_until_all_are() {
     };
     restore_member(&cluster, 2);
     // A campaign raises its term, which is no confirmation.
-    add_flag(&mut cluster, 2, "--pre-vote=false");
+    cluster.add_flags(2, &["--pre-vote=false"]);
     cluster.restart(2);
     wait_for_line(&cluster, 2, "became candidate at term 3").await;
     start_first_two(&mut cluster).await;
     assert!(!cluster.members[2].take().unwrap().wait_for_exit(WAIT_TIMEOUT).success());
     fs::remove_file(&cluster.specs[2].log).unwrap();
-    add_flag(&mut cluster, 2, "--auto-join=true");
+    cluster.add_flags(2, &["--auto-join=true"]);
     assert_third_is_refused(&cluster, "knows it from before that");
 
     (0..2).for_each(|index| cluster.kill(index));

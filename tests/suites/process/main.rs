@@ -22,6 +22,7 @@ mod failover;
 mod first_start;
 mod fitness;
 mod host_conditions;
+mod in_place;
 mod kill;
 mod lagging_follower;
 mod late_starts;

@@ -9,9 +9,8 @@ use testkit::ports::free_port;
 use testkit::requests::http;
 use testkit::wait::{ensure, until};
 
-use crate::repair::{
-    commit_once, damage, lone_member, read_setting, stop, wait_for_line, wait_for_metric, write_setting,
-};
+use crate::auto_join::wait_for_line;
+use crate::repair::{commit_once, damage, lone_member, read_setting, stop, wait_for_metric, write_setting};
 
 const ENDED: &str = "ended this member's quarantine";
 

@@ -15,6 +15,8 @@ use testkit::member::MemberSpec;
 use testkit::requests::{http, http_post};
 use testkit::wait::{ensure, until, wait_for_log};
 
+use crate::auto_join::wait_for_line;
+
 const DATA_LOSS: &str = "Code(15)";
 pub(crate) const REPAIRED: &str = "repaired this member's database";
 
@@ -81,10 +83,6 @@ pub(crate) async fn wait_for_metric(cluster: &Cluster, index: usize, line: &str)
     let address = format!("127.0.0.1:{}", cluster.specs[index].client_port);
     let has_line = async || ensure(http(&address, "GET /metrics HTTP/1.1").unwrap_or_default().contains(line), line);
     until(has_line, || cluster.log(index)).await;
-}
-
-pub(crate) async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
-    wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
 }
 
 fn compare_setting() -> pb::TxnRequest {

@@ -8,7 +8,8 @@ use prost::Message;
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
 
-use crate::repair::{commit_once, damage, read_setting, setting, stop, wait_for_line, wait_for_metric};
+use crate::auto_join::wait_for_line;
+use crate::repair::{commit_once, damage, read_setting, setting, stop, wait_for_metric};
 
 /// Returns a stopped member, which has acknowledged the keys `earlier`, `setting` and `later`.
 async fn with_corrupt_last_commit(dir: &Path, has_crashed: bool) -> Cluster {

@@ -25,10 +25,6 @@ fn owner(cluster: &Cluster, index: usize) -> lifecycle::Owner {
     lifecycle::Owner::of_wal(&disk, &cluster.specs[index].data.join("member/wal")).unwrap()
 }
 
-fn add_flag(cluster: &mut Cluster, index: usize, flag: &str) {
-    cluster.specs[index].arguments.as_mut().unwrap().push(flag.to_owned());
-}
-
 fn erase(cluster: &mut Cluster, index: usize) {
     cluster.kill(index);
     std::fs::remove_dir_all(&cluster.specs[index].data).unwrap();
@@ -115,7 +111,7 @@ async fn a_single_member_keeps_the_ids_that_etcd_derives_and_gets_a_new_birth() 
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, mut owners) = (strict(dir.path(), &[1]), Vec::new());
     for is_strict in [true, false] {
-        add_flag(&mut cluster, 0, &format!("--strict-bootstrap={is_strict}"));
+        cluster.add_flags(0, &[&format!("--strict-bootstrap={is_strict}")]);
         cluster.restart(0);
         wait_for_voters(&cluster, 1, 0).await;
         owners.push(owner(&cluster, 0));
@@ -143,7 +139,7 @@ async fn two_of_three_found_a_cluster_only_by_the_printed_flag_and_the_third_joi
     for index in 0..2 {
         wait_for_line(&cluster, index, "start the other members once with --strict-bootstrap=false").await;
         cluster.kill(index);
-        add_flag(&mut cluster, index, "--strict-bootstrap=false");
+        cluster.add_flags(index, &["--strict-bootstrap=false"]);
         cluster.restart(index);
     }
     cluster.put(0, "key", "value").await;
@@ -155,7 +151,7 @@ async fn two_of_three_found_a_cluster_only_by_the_printed_flag_and_the_third_joi
 async fn a_ticket_founds_one_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = strict(dir.path(), &[1]);
-    add_flag(&mut cluster, 0, "--initial-cluster-state=existing");
+    cluster.add_flags(0, &["--initial-cluster-state=existing"]);
     cluster.restart(0);
     wait_for_line(&cluster, 0, "install.sh --new-cluster").await;
     let ticket = cluster.specs[0].data.join("member/ticket");
@@ -236,7 +232,7 @@ async fn a_member_that_replays_its_wal_confirms_no_emptied_one() {
     }
     (1..3).for_each(|index| cluster.kill(index));
     erase(&mut cluster, 0);
-    add_flag(&mut cluster, 0, "--strict-bootstrap=false");
+    cluster.add_flags(0, &["--strict-bootstrap=false"]);
     cluster.restart(0);
     let slow_replay = ("GOFAIL_FAILPOINTS".into(), "beforeApplyOneEntryNormal=1*sleep(3000)".into());
     cluster.specs[2].environment.push(slow_replay);
@@ -250,7 +246,7 @@ async fn tickets_also_found_a_cluster_without_a_missing_member() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = strict(dir.path(), &[3, 3, 3]);
     for index in 0..2 {
-        add_flag(&mut cluster, index, "--initial-cluster-state=existing");
+        cluster.add_flags(index, &["--initial-cluster-state=existing"]);
         cluster.specs[index].bootstrap_as_etcd();
         let member_dir = cluster.specs[index].data.join("member");
         std::fs::create_dir_all(&member_dir).unwrap();
@@ -273,8 +269,8 @@ async fn an_added_member_finds_itself_by_its_entry_in_the_list() {
     };
     let _: pb::MemberAddResponse = cluster.call(0, testkit::cluster::MEMBER_ADD, &add).await;
     let listed = format!("--initial-cluster=m0=http://127.0.0.1:{first},m1=http://localhost:{second}");
-    add_flag(&mut cluster, 1, &listed);
-    add_flag(&mut cluster, 1, "--initial-cluster-state=existing");
+    cluster.add_flags(1, &[&listed]);
+    cluster.add_flags(1, &["--initial-cluster-state=existing"]);
     cluster.restart(1);
     assert_eq!(cluster.get(1, "key", false).await.unwrap(), "value");
 }

@@ -84,8 +84,8 @@ fn assigned<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
 
 /// The last value of a variable in an `etcd.conf`.
 pub(crate) fn value(file: &[u8], name: &str) -> Option<String> {
-    let value = lines(file).rev().find_map(|line| assigned(line, name))?;
-    Some(String::from_utf8_lossy(value).trim_matches(['"', '\'']).to_owned())
+    let mut assignments = config::parse_environment(&String::from_utf8_lossy(file)).into_iter();
+    Some(assignments.rfind(|(found, _)| found.strip_prefix("ETCD_") == Some(name))?.1)
 }
 
 /// `file` with the lines that `generated` has for these variables.

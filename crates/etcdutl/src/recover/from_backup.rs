@@ -11,9 +11,13 @@ use member::Member;
 use world::DynDisk;
 
 use super::directories::same_cluster;
-use super::{Recover, RecoverOptions, SurvivingData, backup_check, build, choice, output_dir, report, steps, survivor};
+use super::{
+    Built, Recover, RecoverOptions, SurvivingData, backup_check, build, choice, output_dir, point_of, report, steps,
+    survivor,
+};
 use crate::Failure;
 use crate::backup::{Catalog, Selection};
+use crate::in_place::Point;
 use crate::log::Logger;
 use crate::restore::{Ancestry, Until};
 
@@ -86,13 +90,13 @@ pub(crate) fn recover(
     options: &RecoverOptions,
     url: &str,
     logger: Logger,
-) -> Result<String, Failure> {
+) -> Result<Built, Failure> {
     if options.is_dry_run || options.ignores_backup {
         return Err(Failure::arguments(
             "--from-backup cannot be combined with --dry-run or --ignore-backup",
         ));
     }
-    let (survivors, output) = (survivor::examine(disk, request, options)?, output_dir(disk, request)?);
+    let (survivors, output) = (survivor::examine(disk, request, options)?, output_dir(disk, request, options)?);
     let catalog = Catalog::open(crate::backup::open(url, logger)?)?;
     let (selection, download) = (catalog.select(Until::Newest)?, Download::beside(disk, &output)?);
     let (history, ours) = (&selection.history, same_cluster(disk, &survivors));
@@ -127,23 +131,28 @@ pub(crate) fn recover(
         .iter()
         .map(History::highest_revision)
         .chain(revisions)
+        .chain([options.seen_revision()])
         .fold(plan.base.revision, i64::max);
     let bump = match request.bump_revision {
         0 => 0,
         bump => bump.saturating_add(highest.abs_diff(plan.base.revision)),
     };
-    let outcome = build(disk, data, own, &output, bump, logger).map_err(explain)?;
+    let (outcome, ready) = build(disk, data, own, &output, bump, options, logger).map_err(explain)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
-    Ok(format!(
-        "{}{}\n{outcome}. Skip any step below that your command line already includes. {}",
-        loss(&survivors, &wals, last, tip),
-        report::identity_warnings(&survivors[0], own, options),
-        steps::describe(
-            &steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output),
-            own,
-            &members
-        )
-    ))
+    let commands = steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output);
+    Ok(Built {
+        report: loss(&survivors, &wals, last, tip) + &report::identity_warnings(&survivors[0], own, options),
+        steps: format!(
+            "{outcome}. Skip any step below that your command line already includes. {}",
+            steps::describe(&commands, own, &members)
+        ),
+        own: own.clone(),
+        state: members,
+        point: Point {
+            revision: ready.source.point.revision,
+            ..point_of(&plan, history.cluster().map(ClusterId))
+        },
+    })
 }
 
 /// The result ends at the Raft index `last`, and the backup at `tip`.
@@ -235,7 +244,7 @@ fn recovered_member(first: &Assessment, state: &member::State, options: &Recover
         (None, None) => true,
     };
     let mut known = state.members.values().chain(first.overview.members.members.values()).chain(former);
-    known.find(is_meant).cloned().ok_or_else(|| {
+    options.configured(state).or_else(|| known.find(is_meant)).cloned().ok_or_else(|| {
         let names: Vec<String> = state.members.values().map(super::display_name).collect();
         Failure::new(format!("--name must be one of the backup's members: {}", names.join(", ")))
     })

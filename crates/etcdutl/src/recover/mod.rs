@@ -14,12 +14,12 @@ mod lost_result;
 mod refusals;
 mod report;
 mod restore_offer;
-mod steps;
-mod survivor;
+pub(crate) mod steps;
+pub(crate) mod survivor;
 
 use std::path::{Path, PathBuf};
 
-use api::MemberId;
+use api::{ClusterId, MemberId};
 use lifecycle::{Assessment, Plan, Predecessor};
 use member::{Member, State};
 use world::DynDisk;
@@ -28,9 +28,10 @@ use self::backup_check::Verdict;
 use self::directories::Directories;
 use self::lost_result::LostResult;
 use crate::Failure;
+use crate::in_place::Point;
 use crate::log::Logger;
 use crate::progress::Progress;
-use crate::restore::{Ancestry, Restore, Until, restore_from};
+use crate::restore::{Ancestry, Ready, Restore, Until, restore_from};
 
 const IGNORED: &str = "Warning: another cluster's directory is ignored. If that cluster has replaced this one, as after a \
     restore, it has the latest writes: name only its directories instead.\n";
@@ -60,6 +61,59 @@ pub struct RecoverOptions {
     pub backup: Option<String>,
     /// Recover although the backup is ahead.
     pub ignores_backup: bool,
+    pub in_place: Option<InPlace>,
+}
+
+/// What `--in-place` takes from the member's settings and its host.
+#[derive(Clone, Debug)]
+pub struct InPlace {
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) output: PathBuf,
+    /// The highest revision of any cluster that has run here.
+    pub(crate) seen_revision: i64,
+    /// The end of a command line that reads the same settings.
+    pub(crate) words: String,
+}
+
+impl InPlace {
+    pub(crate) fn is_at(&self, member: &Member) -> bool {
+        member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+    }
+}
+
+impl RecoverOptions {
+    fn seen_revision(&self) -> i64 {
+        self.in_place.as_ref().map_or(0, |it| it.seen_revision)
+    }
+
+    /// The member that the settings describe.
+    fn configured<'s>(&self, state: &'s State) -> Option<&'s Member> {
+        let (in_place, members) = (self.in_place.as_ref()?, state.members.values());
+        let named = || members.clone().find(|member| member.name == in_place.name);
+        members.clone().find(|member| in_place.is_at(member)).or_else(named)
+    }
+}
+
+/// A recovered data directory that is not in place yet.
+pub(crate) struct Built {
+    /// What was found, and what may be lost.
+    pub report: String,
+    /// Where the result is, and how to use it without `--in-place`.
+    steps: String,
+    pub own: Member,
+    pub state: State,
+    pub point: Point,
+}
+
+impl Built {
+    pub(crate) fn with_steps(self) -> String {
+        format!(
+            "{}
+{}",
+            self.report, self.steps
+        )
+    }
 }
 
 /// A stopped member's database, and the WAL to replay onto it.
@@ -85,6 +139,15 @@ impl SurvivingData {
 /// Recovery is impossible, unnecessary or unsafe, or a disk operation failed. The old data directories are never
 /// changed.
 pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logger: Logger) -> Result<String, Failure> {
+    from_directories(disk, request, options, logger).map(Built::with_steps)
+}
+
+pub(crate) fn from_directories(
+    disk: &DynDisk,
+    request: &Recover,
+    options: &RecoverOptions,
+    logger: Logger,
+) -> Result<Built, Failure> {
     let survivors = survivor::examine(disk, request, options)?;
     let directories = Directories::divide(disk, &survivors, request, options)?;
     let Directories {
@@ -111,22 +174,22 @@ pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logg
     let former = survivors[0].overview.former_member();
     let own = match &options.name {
         Some(name) => state.members.values().chain(&former).find(|member| member.name == *name),
-        None => recovered_member(ours, plan, state, former.as_ref()),
+        None => options
+            .configured(state)
+            .or_else(|| recovered_member(ours, plan, state, former.as_ref())),
     };
-    let output = output_dir(disk, request)?;
+    let output = output_dir(disk, request, options)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
     let commands = || steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output);
     let damaged = choice::further_but_damaged(ours, plan);
     if offers_restore {
         let offer = restore_offer::Offer {
-            command: refusals::command(
-                request,
-                &RecoverOptions {
-                    is_dry_run: false,
-                    backup: None,
-                    ..options.clone()
-                },
-            ),
+            request,
+            options: RecoverOptions {
+                is_dry_run: false,
+                backup: None,
+                ..options.clone()
+            },
             is_unnamed: former.is_none() && options.name.is_none(),
             file_commands: commands(),
             can_resume: intact.is_some(),
@@ -153,6 +216,7 @@ pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logg
         let named = options.name.as_ref().map(|name| format!(" {name:?}")).unwrap_or_default();
         return Err(Failure::new(format!("the database names no member{named}")).advise(report));
     };
+    let mut point = point_of(&choice.plan, choice::cluster_id(ours));
     let outcome = if options.is_dry_run {
         format!(
             "Dry run: {} would hold a new one-member cluster: {}. The steps below apply only after a real run",
@@ -177,22 +241,42 @@ pub fn recover(disk: &DynDisk, request: &Recover, options: &RecoverOptions, logg
             .max();
         let bump = match request.bump_revision {
             0 => 0,
-            bump => bump.saturating_add(skipped.unwrap_or(0)),
+            bump => {
+                let behind = u64::try_from(options.seen_revision() - choice.plan.base.revision).unwrap_or(0);
+                bump.saturating_add(skipped.unwrap_or(0).max(behind))
+            }
         };
-        build(disk, surviving_data, own, &output, bump, logger)?
+        let (outcome, ready) = build(disk, surviving_data, own, &output, bump, options, logger)?;
+        point.revision = ready.source.point.revision;
+        outcome
     };
-    Ok(format!(
-        "{report}\n{}\n{}\n{ignored}{}{}\n{outcome}. {}",
-        report::plan(&choice.plan),
-        report::loss(disk, choice, has_rivals),
-        backup.text,
-        report::warnings(&survivors, &choice.plan, own, options),
-        steps::describe(&commands(), own, state)
-    ))
+    Ok(Built {
+        report: format!(
+            "{report}\n{}\n{}\n{ignored}{}{}",
+            report::plan(&choice.plan),
+            report::loss(disk, choice, has_rivals),
+            backup.text,
+            report::warnings(&survivors, &choice.plan, own, options)
+        ),
+        steps: format!("{outcome}. {}", steps::describe(&commands(), own, state)),
+        own: own.clone(),
+        state: state.clone(),
+        point,
+    })
 }
 
-fn output_dir(disk: &DynDisk, request: &Recover) -> Result<PathBuf, Failure> {
-    let output = match &request.output_dir {
+/// The revision is known only once the plan is built.
+fn point_of(plan: &Plan, cluster: Option<ClusterId>) -> Point {
+    Point {
+        cluster: cluster.or(plan.base.origin.map(|origin| origin.cluster)).unwrap_or_default(),
+        term: if plan.legs.is_empty() { 0 } else { plan.last.term },
+        index: plan.last.index,
+        revision: 0,
+    }
+}
+
+fn output_dir(disk: &DynDisk, request: &Recover, options: &RecoverOptions) -> Result<PathBuf, Failure> {
+    let output = match options.in_place.as_ref().map(|it| &it.output).or(request.output_dir.as_ref()) {
         Some(output) => output.clone(),
         None if steps::is_unmovable(&request.data_dir) => request.data_dir.join("recovered"),
         None => steps::with_suffix(&request.data_dir, ".recovered"),
@@ -230,8 +314,14 @@ fn build(
     own: &Member,
     output: &Path,
     bump_revision: u64,
+    options: &RecoverOptions,
     logger: Logger,
-) -> Result<String, Failure> {
+) -> Result<(String, Ready), Failure> {
+    let mut own = own.clone();
+    if let Some(in_place) = &options.in_place {
+        (own.name, own.peer_urls) = (in_place.name.clone(), in_place.peer_urls.clone());
+    }
+    let own = &own;
     let ((name, initial_cluster), plan) = (alone(own), &surviving_data.plan);
     let restore = Restore {
         snapshot: plan.owner.db_path(),
@@ -247,10 +337,10 @@ fn build(
         mark_compacted: bump_revision > 0,
     };
     let ready = restore_from(disk, &restore, surviving_data, logger)?;
-    Ok(format!(
-        "{} holds a new one-member cluster: {name}, at revision {}",
-        output.display(),
-        ready.revision
+    let (output, revision) = (output.display(), ready.revision);
+    Ok((
+        format!("{output} holds a new one-member cluster: {name}, at revision {revision}"),
+        ready,
     ))
 }
 
@@ -273,7 +363,7 @@ fn recovered_member<'a>(
         .or_else(|| state.members.values().next())
 }
 
-fn display_name(member: &Member) -> String {
+pub(crate) fn display_name(member: &Member) -> String {
     match member.name.as_str() {
         "" => member.id().to_string(),
         name => name.to_owned(),

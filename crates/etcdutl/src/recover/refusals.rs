@@ -17,7 +17,13 @@ const CUT_OFF: &str = "Possible data loss: a WAL is damaged or cut off at its en
 
 /// The command line for these flags.
 pub(crate) fn command(request: &Recover, options: &RecoverOptions) -> String {
-    let mut text = "etcdutl recover".to_owned();
+    command_with(request, options, "")
+}
+
+/// `further` are more flags, each after a space.
+pub(crate) fn command_with(request: &Recover, options: &RecoverOptions, further: &str) -> String {
+    let in_place = options.in_place.as_ref();
+    let mut text = "etcdutl recover".to_owned() + in_place.map_or("", |_| " --in-place");
     let paths: [(&str, &[PathBuf]); 5] = [
         ("data-dir", std::slice::from_ref(&request.data_dir)),
         ("wal-dir", options.wal_dir.as_slice()),
@@ -25,7 +31,8 @@ pub(crate) fn command(request: &Recover, options: &RecoverOptions) -> String {
         ("compare-wal-dir", &options.compare_wal_dirs),
         ("output-dir", request.output_dir.as_slice()),
     ];
-    for (flag, paths) in paths {
+    // In place, the settings have the first two.
+    for (flag, paths) in paths.into_iter().skip(in_place.map_or(0, |_| 2)) {
         text.extend(paths.iter().map(|path| format!(" --{flag}={}", shell_word(path.display()))));
     }
     let values = [
@@ -43,15 +50,15 @@ pub(crate) fn command(request: &Recover, options: &RecoverOptions) -> String {
     );
     text.extend(options.ignores_backup.then_some(" --ignore-backup"));
     text.extend(options.is_dry_run.then_some(" --dry-run"));
-    text
+    text + further + in_place.map_or("", |it| &it.words)
 }
 
 /// A line with the command for only these directories.
 pub(crate) fn only(config: &Config, others: &[&Config], request: &Recover, options: &RecoverOptions) -> String {
-    let name = if config.data_dir == request.data_dir {
-        options.name.clone()
+    let (name, in_place) = if config.data_dir == request.data_dir {
+        (options.name.clone(), options.in_place.clone())
     } else {
-        None
+        (None, None)
     };
     let request = Recover {
         data_dir: config.data_dir.clone(),
@@ -62,6 +69,7 @@ pub(crate) fn only(config: &Config, others: &[&Config], request: &Recover, optio
         wal_dir: config.wal_dir.clone(),
         compare_wal_dirs: Vec::new(),
         name,
+        in_place,
         ..options.clone()
     };
     if others.iter().any(|other| other.wal_dir.is_some()) {

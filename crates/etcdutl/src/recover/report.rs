@@ -164,6 +164,9 @@ pub(crate) fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options:
 /// `first` is the `--data-dir`.
 pub(crate) fn identity_warnings(first: &Assessment, own: &Member, options: &RecoverOptions) -> String {
     let mut text = String::new();
+    if options.in_place.is_some() {
+        return text;
+    }
     if own.name.is_empty() {
         text += &format!(
             "Warning: no file has this member's name, and it gets the peer URL {}. If that is wrong, correct it with etcdctl \

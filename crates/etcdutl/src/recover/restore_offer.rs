@@ -4,6 +4,8 @@ use backup::Moment;
 use lifecycle::Plan;
 
 use super::backup_check::{Comparison, IS_AHEAD, Verdict};
+use super::refusals::command_with;
+use super::{Recover, RecoverOptions};
 use crate::Failure;
 
 const CAN_RESUME: &str = "These directories are intact, and a quorum. If the backup's later writes are those of an \
@@ -11,8 +13,8 @@ const CAN_RESUME: &str = "These directories are intact, and a quorum. If the bac
 const UNNAMED: &str = " No WAL identifies this member, so add its --name if the cluster had several.";
 
 pub(super) struct Offer<'a> {
-    /// `recover` with the operator's directories.
-    pub command: String,
+    pub request: &'a Recover,
+    pub options: RecoverOptions,
     pub is_unnamed: bool,
     /// These put its result in place.
     pub file_commands: Vec<String>,
@@ -54,13 +56,18 @@ impl Offer<'_> {
         let alternative = self.damaged.map_or(String::new(), |plan| {
             format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)
         });
+        let command = command_with(self.request, &self.options, &format!(" --from-backup={url}"));
+        let steps = match self.options.in_place {
+            Some(_) => format!("\n  {command}"),
+            None => format!(
+                "{identity} Then fence the old members as it explains, and start this one with its usual flags:\n  \
+                 {command} && {}",
+                self.file_commands.join(" && ")
+            ),
+        };
         format!(
             "{resumption}To keep the backup's writes, and those of any WAL that continues it, recover from it (with \
-             --identity if it is encrypted).{identity} Then fence the old members as it explains, and start this one \
-             with its usual flags:\n  {} --from-backup={url} && {}\n\
-             To recover without the backup{alternative}, add --ignore-backup",
-            self.command,
-            self.file_commands.join(" && ")
+             --identity if it is encrypted).{steps}\nTo recover without the backup{alternative}, add --ignore-backup"
         )
     }
 }

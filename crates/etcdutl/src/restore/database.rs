@@ -4,13 +4,15 @@
 use std::path::Path;
 
 use api::{ClusterId, Revision};
-use backend::{Bucket, RevisionKey, schema};
+use backend::{Bucket, Origin, RevisionKey, schema};
 use bolt::{Db, Options, PageError, ReadTx, TxError, Verify, WriteTx};
 use lifecycle::RestoredCluster;
+use member::{Member, State};
 use sha2::{Digest, Sha256};
 use world::DynDisk;
 
 use super::Restore;
+use crate::in_place::Point;
 use crate::{Failure, files};
 
 /// A restored database, on which a member can start.
@@ -18,12 +20,20 @@ use crate::{Failure, files};
 pub struct Ready {
     /// The latest revision, including any bump.
     pub revision: i64,
+    pub(crate) source: Source,
+}
+
+/// What the database was before it was converted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Source {
+    pub point: Point,
+    pub members: State,
 }
 
 /// A copied database that has passed its checks, and is not changed yet.
 pub(super) struct Checked {
     db: Db,
-    revision: i64,
+    pub revision: i64,
 }
 
 /// Opens a database that this process has written and synced.
@@ -88,6 +98,7 @@ impl Checked {
     /// Changes the database in place, and durably.
     pub(super) fn convert(self, cluster: &RestoredCluster, bump: u64) -> Result<Ready, Failure> {
         let revision = self.start_revision(bump)?;
+        let source = self.source().map_err(corrupt)?;
         self.db.set_tag(cluster.origin().tag());
         let mut tx = self.db.begin_write();
         let bumped = (bump > 0).then(|| Revision::new(revision, 0));
@@ -95,8 +106,32 @@ impl Checked {
         tx.commit()
             .and_then(|_| self.db.confirm())
             .map_err(|error| Failure::new(error.to_string()))?;
-        Ok(Ready { revision })
+        Ok(Ready { revision, source })
     }
+
+    /// A restore replaces these records, so it does not fail for one that is invalid.
+    fn source(&self) -> Result<Source, PageError> {
+        let (tx, mut source) = (self.db.begin_read(), Source::default());
+        if let Some(members) = tx.bucket(Bucket::Members.name())? {
+            let mut cursor = members.cursor();
+            while let Some((key, value)) = cursor.next()? {
+                let member = schema::StoredMember::decode(key, value).ok().map(Member::from);
+                source.members.members.extend(member.map(|member| (member.id, member)));
+            }
+        }
+        if let Some(meta) = tx.bucket(Bucket::Meta.name())? {
+            let index = meta.get(schema::CONSISTENT_INDEX)?.and_then(|bytes| bytes.try_into().ok());
+            source.point.index = index.map_or(0, u64::from_be_bytes);
+        }
+        source.point.revision = self.revision;
+        source.point.cluster = Origin::of(self.db.tag()).map(|origin| origin.cluster).unwrap_or_default();
+        Ok(source)
+    }
+}
+
+/// The latest revision in a database file, unless that is unreadable.
+pub(crate) fn revision_of(disk: &DynDisk, path: &Path) -> Option<i64> {
+    latest_revision(&files::open_to_read(disk, path).ok()?.begin_read(), 0).ok()?
 }
 
 /// `None` if it is not an etcd database. `base` is the revision of an empty store.

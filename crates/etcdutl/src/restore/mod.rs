@@ -27,7 +27,7 @@ use crate::{Failure, files};
 pub(crate) use crate::backup::Until;
 pub(crate) use ancestry::Ancestry;
 pub(crate) use copy::hash;
-pub(crate) use database::Ready;
+pub(crate) use database::{Ready, revision_of};
 use identity::Identity;
 
 /// The size of the SHA-256 that `snapshot save` appends to the database.
@@ -62,8 +62,21 @@ pub struct Restore {
 /// The settings or the source are invalid, or a disk operation failed. New files are removed; existing ones are
 /// unchanged.
 pub fn restore(disk: &DynDisk, restore: &Restore, logger: Logger) -> Result<Ready, Failure> {
+    restore_above(disk, restore, 0, logger)
+}
+
+/// As [`restore`], but the bump counts from `seen_revision` if that is higher than the source's.
+pub(crate) fn restore_above(
+    disk: &DynDisk,
+    restore: &Restore,
+    seen_revision: i64,
+    logger: Logger,
+) -> Result<Ready, Failure> {
     match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
-        Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, logger)?, None, logger)?.0),
+        Some(url) => {
+            let target = crate::backup::open(url, logger)?;
+            Ok(restore_source(disk, restore, || Source::backup(&target, restore, None), seen_revision, logger)?.0)
+        }
         None => {
             // A symbolic link can lead into a data directory, or out of one.
             let paths = [std::path::absolute(&restore.snapshot), restore.snapshot.canonicalize()];
@@ -71,7 +84,7 @@ pub fn restore(disk: &DynDisk, restore: &Restore, logger: Logger) -> Result<Read
             if let Some(data_dir) = path.as_ref().and_then(|path| path.ancestors().nth(3)) {
                 files::check_undamaged(disk, data_dir)?;
             }
-            restore_source(disk, restore, || Source::file(disk, restore), logger).map(|(ready, _)| ready)
+            restore_source(disk, restore, || Source::file(disk, restore), seen_revision, logger).map(|(ready, _)| ready)
         }
     }
 }
@@ -87,15 +100,8 @@ pub fn restore_backup(
     start_revision: Option<i64>,
     logger: Logger,
 ) -> Result<(Ready, Reached), Failure> {
-    let source = || {
-        let catalog = Catalog::open(target.clone())?;
-        Ok(Source::Backup(Box::new(FromBackup {
-            selection: catalog.select(restore.until)?,
-            catalog,
-            start_revision,
-        })))
-    };
-    let (ready, reached) = restore_source(disk, restore, source, logger)?;
+    let (ready, reached) =
+        restore_source(disk, restore, || Source::backup(target, restore, start_revision), 0, logger)?;
     Ok((ready, reached.expect("a backup has a restore point")))
 }
 
@@ -109,7 +115,7 @@ pub(crate) fn restore_from(
     surviving_data: SurvivingData,
     logger: Logger,
 ) -> Result<Ready, Failure> {
-    restore_source(disk, restore, || Ok(Source::SurvivingData(Box::new(surviving_data))), logger)
+    restore_source(disk, restore, || Ok(Source::SurvivingData(Box::new(surviving_data))), 0, logger)
         .map(|(ready, _)| ready)
 }
 
@@ -117,6 +123,7 @@ fn restore_source(
     disk: &DynDisk,
     restore: &Restore,
     source: impl FnOnce() -> Result<Source, Failure>,
+    seen_revision: i64,
     logger: Logger,
 ) -> Result<(Ready, Option<Reached>), Failure> {
     if (restore.bump_revision > 0) != restore.mark_compacted {
@@ -131,7 +138,7 @@ fn restore_source(
     if matches!(source, Source::SurvivingData(_)) {
         new_cluster.cluster_id = random_cluster_id()?;
     }
-    let result = write_data_dir(disk, &config, &mut new_cluster, &source, restore, logger);
+    let result = write_data_dir(disk, &config, &mut new_cluster, &source, restore, seen_revision, logger);
     if result.is_err() {
         clean_up(disk, &config, created_dir);
     }
@@ -150,7 +157,7 @@ fn restore_source(
 }
 
 /// The same data can be recovered twice. The members that have joined one result must not overwrite the other.
-fn random_cluster_id() -> Result<ClusterId, Failure> {
+pub(crate) fn random_cluster_id() -> Result<ClusterId, Failure> {
     let mut bytes = [0; 8];
     aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Failure::new("cannot get random bytes for the cluster ID"))?;
     // With these bits, the ID has the same length in every file, so a simulation stays repeatable.
@@ -218,6 +225,15 @@ struct FromBackup {
 }
 
 impl Source {
+    fn backup(target: &Target, restore: &Restore, start_revision: Option<i64>) -> Result<Source, Failure> {
+        let catalog = Catalog::open(target.clone())?;
+        Ok(Source::Backup(Box::new(FromBackup {
+            selection: catalog.select(restore.until)?,
+            catalog,
+            start_revision,
+        })))
+    }
+
     fn file(disk: &DynDisk, restore: &Restore) -> Result<Source, Failure> {
         let path = &restore.snapshot;
         if disk.list(path).is_ok() {
@@ -330,6 +346,7 @@ fn write_data_dir(
     new_cluster: &mut RestoredCluster,
     source: &Source,
     restore: &Restore,
+    seen_revision: i64,
     logger: Logger,
 ) -> Result<(Ready, Option<Reached>), Failure> {
     new_cluster.write(disk, config).map_err(bootstrap_failure)?;
@@ -338,6 +355,7 @@ fn write_data_dir(
         let path = temp_db.clone();
         move |error| Failure::new(compat::errno::at_path(action, &path, &error))
     };
+    let least_bump = restore.bump_revision;
     let (mut restore, mut reached) = (restore.clone(), None);
     let origin = match source {
         Source::File(snapshot) => snapshot.copy(disk, &temp_db, &restore).map(|()| None)?,
@@ -356,13 +374,20 @@ fn write_data_dir(
         saved.map_err(|error| Failure::new(compat::errno::at_path("write", &config.member_dir(), &error)))?;
     }
     let database = database::check(disk, &temp_db, &restore)?;
+    if least_bump > 0 && seen_revision > database.revision {
+        let above = least_bump.saturating_add(seen_revision.abs_diff(database.revision));
+        restore.bump_revision = restore.bump_revision.max(above);
+    }
     if matches!(source, Source::File(_)) {
         new_cluster.cluster_id = database.cluster_id(new_cluster.cluster_id, restore.bump_revision)?;
     }
     if new_cluster.cluster_id != written_id {
         new_cluster.rewrite_log(disk, config).map_err(bootstrap_failure)?;
     }
-    let ready = database.convert(new_cluster, restore.bump_revision)?;
+    let mut ready = database.convert(new_cluster, restore.bump_revision)?;
+    if let Source::Backup(backup) = source {
+        ready.source.point.cluster = ClusterId(backup.selection.history.cluster().unwrap_or(0));
+    }
     // After this rename, a member can start on the directory.
     disk.rename(&temp_db, &config.db_path()).map_err(failed("rename"))?;
     disk.sync_dir(&config.snap_dir()).map_err(failed("sync"))?;

@@ -9,8 +9,8 @@ use world::DynDisk;
 
 use super::{ExistingCluster, Force, OpenError};
 use crate::decide::Decided;
-use crate::files::{Name, SideFile};
 use crate::repair::RepairFiles;
+use crate::ticket::{Invitation, Ticket, TicketFile};
 
 /// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
 #[derive(Clone, Debug)]
@@ -40,6 +40,14 @@ pub struct Config {
     pub is_listed_by_dns: bool,
     /// `--auto-join`.
     pub auto_join: bool,
+    /// `--strict-bootstrap`, unless a discovery token ensures that only one cluster forms.
+    pub strict_bootstrap: bool,
+    /// `--shadow`.
+    pub is_shadow: bool,
+    /// The flags list other members, or use discovery to find them. Unlike `initial_cluster`, it is set beside a WAL.
+    pub names_others: bool,
+    /// From [`Config::with_ticket`].
+    pub invitation: Option<Invitation>,
     /// The label of a cluster that this start founds alone or forces. It must be random.
     pub birth: Birth,
     /// The label on which the initial members have agreed, if they have.
@@ -116,6 +124,10 @@ impl Config {
             join_existing: false,
             existing: None,
             auto_join: false,
+            strict_bootstrap: true,
+            is_shadow: false,
+            names_others: false,
+            invitation: None,
             birth: Birth::default(),
             is_listed_by_dns: false,
             agreed_birth: None,
@@ -194,13 +206,48 @@ impl Config {
         (self.initial_cluster, self.join_existing, self.existing) = (initial_cluster, true, Some(existing));
     }
 
-    /// Whether `install.sh --new-cluster` has allowed one founding, whatever `--initial-cluster-state` says.
-    ///
-    /// # Errors
-    /// From the disk.
-    pub fn has_ticket(&self, disk: &world::DynDisk) -> Result<bool, OpenError> {
-        let ticket = SideFile::new(disk, &self.member_dir(), Name::Ticket);
-        ticket.exists().map_err(self.disk_error())
+    /// Deployers often restart a replaced member with its original flags, which say that the cluster is new. So a member
+    /// also joins if the running cluster awaits one at its peer URLs.
+    pub(crate) fn joins(&self) -> bool {
+        self.join_existing || self.existing.as_ref().is_some_and(|existing| existing.awaits(&self.peer_urls))
+    }
+
+    pub fn ticket_file(&self, disk: &DynDisk) -> TicketFile {
+        TicketFile::new(disk, &self.member_dir())
+    }
+
+    /// A ticket replaces `--initial-cluster-state`.
+    pub(crate) fn with_ticket(&self, ticket: Option<&Ticket>) -> Config {
+        let (join_existing, invitation) = match ticket {
+            None => (self.join_existing, None),
+            Some(Ticket::Found) => (false, None),
+            Some(Ticket::Join(invitation)) => (true, Some(invitation.clone())),
+        };
+        Config {
+            join_existing,
+            invitation,
+            ..self.clone()
+        }
+    }
+
+    /// Whether an empty member may ask a leader to admit it.
+    pub(crate) fn may_apply(&self) -> bool {
+        self.auto_join || self.invitation.is_some()
+    }
+
+    /// Whether an empty member waits until its peers show what it must do. A shadow forms no cluster anyway.
+    pub(crate) fn awaits_peers(&self) -> bool {
+        self.may_apply() || (self.strict_bootstrap && !self.is_shadow)
+    }
+
+    /// Where `etcdutl` builds the files that are to replace this member's.
+    pub fn recovery_dir(&self) -> PathBuf {
+        self.data_dir.join("recovering")
+    }
+
+    /// It exists while `etcdutl` exchanges the files, so no member may start.
+    pub fn recovery_plan(&self) -> PathBuf {
+        self.recovery_dir().join("recovery.json")
     }
 
     /// 5 s plus two election timeouts.

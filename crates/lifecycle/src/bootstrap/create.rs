@@ -32,22 +32,16 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, Op
     if exists(disk, &files.quarantine_path())? {
         files.release().map_err(config.disk_error())?;
     }
-    if !joins(config) && members.len() > 1 {
+    if !config.joins() && members.len() > 1 {
         Unconfirmed::new(disk, config).create().map_err(config.disk_error())?;
     }
-    Wal::create(disk, &config.wal_dir(), &owner.encode(), config.wal_options)?.close()?;
+    Wal::create(disk, &config.wal_dir(), &owner.encode(None), config.wal_options)?.close()?;
     Ok(members)
 }
 
 /// Fails if the flags or the running cluster do not allow this member to begin without data.
 pub(super) fn initial_membership(config: &Config) -> Result<InitialMembership, OpenError> {
-    if joins(config) { join(config) } else { new_cluster(config) }
-}
-
-/// Deployers often restart a replaced member with its original flags, which say that the cluster is new. So a member
-/// also joins if the running cluster awaits one at its peer URLs.
-fn joins(config: &Config) -> bool {
-    config.join_existing || config.existing.as_ref().is_some_and(|existing| existing.awaits(&config.peer_urls))
+    if config.joins() { join(config) } else { new_cluster(config) }
 }
 
 /// Rejects a WAL directory that holds a member's data, and a second WAL for a member that already has one.
@@ -174,7 +168,7 @@ pub(super) fn finish(
     // A power loss can leave some or all of the entries without their hard state, and so without a membership.
     let is_new =
         log.entries.iter().all(|entry| entry.term() == 1) && log.hard_state.term.unwrap_or(0) == 0 && log.start_found;
-    if !is_new || database.backend.consistent_index().0 > 0 || joins(config) {
+    if !is_new || database.backend.consistent_index().0 > 0 || config.joins() {
         return Ok(());
     }
     if config.initial_cluster.is_empty() {

@@ -8,11 +8,9 @@ use super::{Config, OpenError, Opened, refuse};
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
-/// `names_others` says whether the flags list other members, or use discovery to find them.
-///
 /// # Errors
 /// The data is that of an unconfigured member, and cannot become a member of that cluster.
-pub fn check_not_default_member(config: &Config, opened: &Opened, names_others: bool) -> Result<(), OpenError> {
+pub(crate) fn check_not_default_member(config: &Config, opened: &Opened) -> Result<(), OpenError> {
     let default_urls = [DEFAULT_PEER_URL.to_owned()];
     let has_default_url = match opened.cluster.member(opened.member_id) {
         Some(stored) => stored.peer_urls == default_urls,
@@ -20,7 +18,7 @@ pub fn check_not_default_member(config: &Config, opened: &Opened, names_others: 
         None => opened.member_id == member::derive_member_id(&default_urls, DEFAULT_TOKEN, None),
     };
     let was_always_alone = opened.members_at_commit == 1 && opened.cluster.removed().is_empty();
-    let asks_for_new_cluster = names_others && !config.join_existing && config.force == super::Force::No;
+    let asks_for_new_cluster = config.names_others && !config.join_existing && config.force == super::Force::No;
     let has_moved = !config.peer_urls.contains(&default_urls[0]);
     // A restore without flags stores the default URL and the same IDs. Only a Raft log that still begins at its first
     // entry rules that out, because each restore writes a disk snapshot.

@@ -12,7 +12,6 @@ use std::io::ErrorKind;
 
 use api::pb::raftpb::Entry;
 use api::{MemberId, RaftIndex};
-use backend::Origin;
 use member::{DiskSnapshot, Member, MemberChange, State};
 use serde::{Deserialize, Serialize};
 use wal::{Opened, WalBatch};
@@ -27,6 +26,7 @@ use super::{Config, Note, OpenError, Owner, owner_of, replay};
 use crate::decide::Force;
 use crate::files::{Content, Name, SideFile, VERSION};
 use crate::lineage::Predecessor;
+use crate::owner::Forced;
 use crate::succession::LineageFiles;
 
 /// The peer URL that etcd gives a member that is missing from its own membership. `etcdctl member update` corrects it.
@@ -123,17 +123,25 @@ pub(super) fn record_start(disk: &DynDisk, config: &Config, is_successor: bool) 
         Force::Once | Force::Twice => record_completed(disk, config),
         Force::Completed | Force::Spent => Ok(()),
         Force::No => match forced_lineage(disk, config) {
-            Some(lineage) if is_successor => match record(disk, config, Use::Dropped { lineage }) {
-                // The flag then stays spent. That must not keep the member from starting, and freeing space.
-                Err(OpenError::Disk { error, .. })
-                    if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
-                {
-                    Ok(())
-                }
-                result => result,
-            },
+            Some(lineage) if is_successor => record_dropped(disk, config, Use::Dropped { lineage }),
             _ => marker(disk, config).remove().map_err(config.disk_error()),
         },
+    }
+}
+
+fn record_dropped(disk: &DynDisk, config: &Config, used: Use) -> Result<(), OpenError> {
+    let found = marker(disk, config).read::<Marker>().map_err(config.disk_error())?;
+    if found.valid().is_some_and(|marker| marker.used == used) {
+        return Ok(());
+    }
+    match record(disk, config, used) {
+        // The flag then stays spent. That must not keep the member from starting, and freeing space.
+        Err(OpenError::Disk { error, .. })
+            if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+        {
+            Ok(())
+        }
+        result => result,
     }
 }
 
@@ -217,8 +225,8 @@ pub(super) fn changes(state: &State, member: MemberId) -> Vec<MemberChange> {
 
 /// Completes a force that has begun, if there is one. Each step can be repeated.
 ///
-/// The new birth begins at an index that has no entry, as after a leader's snapshot. So no member, backup or recovery
-/// can reach it by replaying entries, which would miss the raised revision.
+/// The new birth begins at an index that has no entry, as after a leader's snapshot. So no member or backup can reach
+/// it by replaying entries, which would miss the raised revision. Only a recovery can, because it reads [`Forced`].
 pub(super) fn finish(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let found = marker(disk, config).read::<Marker>().map_err(config.disk_error())?;
     let Some(Use::Begun { term, bump }) = found.valid().map(|marker| marker.used) else {
@@ -241,21 +249,28 @@ pub(super) fn finish(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         return Ok(());
     }
     if scan.snapshot.index() < commit {
-        let start = (RaftIndex(commit + 1), api::Term(term));
-        let mut birth = database.backend.origin().map(|origin| origin.birth);
-        let mut applier = OfflineApplier::of(disk, database, config)?;
-        if applied <= commit {
+        let (index, term) = (commit + 1, api::Term(term));
+        let birth = database.backend.origin().map(|origin| origin.birth);
+        let owner = Owner {
+            birth: if applied <= commit { birth.or(Some(config.birth)) } else { birth },
+            ..owner
+        };
+        let forced = Forced {
+            index,
+            bump,
+            origin: owner.origin(),
+        };
+        let members = if applied <= commit {
+            let mut applier = OfflineApplier::of(disk, database, config)?;
             applier.apply_all(committed.iter().filter(|entry| entry.index() > applied))?;
-            let origin = Origin {
-                cluster: owner.cluster,
-                birth: *birth.insert(config.birth),
-            };
-            applier.give_birth(origin, start, bump)?;
-        }
-        let snapshot = DiskSnapshot::of(&applier.members()?, start.0, start.1);
+            applier.give_birth(forced, term)?
+        } else {
+            database.state.clone()
+        };
+        let snapshot = DiskSnapshot::of(&members, RaftIndex(index), term);
         snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
         let mut log = scan.open(config)?;
-        log.wal.begin_anew(&Owner { birth, ..owner }.encode(), &snapshot.record())?;
+        log.wal.begin_anew(&owner.encode(Some(forced)), &snapshot.record())?;
         log.wal.close()?;
     }
     record_completed(disk, config)

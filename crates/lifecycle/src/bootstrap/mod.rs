@@ -39,7 +39,6 @@ use wal::{SnapError, Wal, WalError, snap};
 use world::DynDisk;
 
 use crate::decide::{self, Course, Force, Standing};
-use crate::files::{Name, SideFile};
 use crate::owner::Owner;
 use crate::repair::Evidence;
 use crate::succession::LineageFiles;
@@ -179,7 +178,7 @@ impl From<UnsupportedDatabase> for OpenError {
     }
 }
 
-fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
+pub(crate) fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
     Err(OpenError::Refused(text.into()))
 }
 
@@ -250,10 +249,10 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         mark(RecoveryPath::FirstStartCutOff);
     }
     create::finish(disk, config, &mut log, member_id, cluster_id, &database)?;
-    // The WAL now has this member's place in a cluster.
-    SideFile::new(disk, &config.member_dir(), Name::Ticket)
-        .remove()
-        .map_err(config.disk_error())?;
+    // The WAL now has this member's place in a cluster. Only an invitation to that one is still needed.
+    if config.invitation.as_ref().is_none_or(|it| it.cluster() != cluster_id) {
+        config.ticket_file(disk).remove().map_err(config.disk_error())?;
+    }
     if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
         // This member has joined a running cluster, or has followed a leader, perhaps while it ran etcd. The
         // first-contact check is only for an initial member that has done neither.

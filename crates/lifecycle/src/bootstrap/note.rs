@@ -11,6 +11,10 @@ pub enum Note {
     Created,
     /// The last run stopped cleanly.
     CleanStop,
+    /// The record of the unsynced pages was usable.
+    KeptCache,
+    /// A `.snap` file shows that this member once had later entries.
+    RolledBack(String),
     /// A torn write was truncated from the end of the WAL.
     LogRepaired(wal::Repair),
     /// An interrupted snapshot install was completed: the received database replaced the old one.
@@ -38,6 +42,8 @@ impl std::fmt::Display for Note {
         match self {
             Note::Created => f.write_str("created a new WAL"),
             Note::CleanStop => f.write_str("the last shutdown was clean: keeping the page cache"),
+            Note::KeptCache => f.write_str("keeping the database's synced pages in the page cache"),
+            Note::RolledBack(_) => f.write_str("possible data loss: this member's files were rolled back"),
             Note::LogRepaired(repair) => write!(
                 f,
                 "repaired the WAL: truncated {} at byte {}; the {} bytes after it are kept in {} ({})",

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use api::pb::raftpb::Entry;
 use api::{ClusterId, MemberId, RaftIndex, Revision, Term};
-use backend::{Backend, Batch, Bucket, Committer, Options, Origin, RevisionKey, schema};
+use backend::{Backend, Batch, Bucket, Committer, Options, RevisionKey, schema};
 use bytes::Bytes;
 use member::{Applier, ApplyError, ApplyOutcome, Cluster, Committed, DatabaseFile, Parts, Progress, Quota, RequestIds};
-use mvcc::{Step, Store};
+use mvcc::{CompactJob, Step, Store};
 use world::DynDisk;
 
 use super::database::{Database, Loaded};
 use super::{Config, OpenError, refuse};
+use crate::owner::Forced;
 
 /// Operations per commit. Large, because no caller waits for a commit, and each costs two syncs.
 const BATCH_LIMIT: usize = 50_000;
@@ -27,6 +28,8 @@ pub struct OfflineApplier {
     committer: Committer,
     store: Store,
     outcome: ApplyOutcome,
+    /// It must precede any other compaction.
+    unfinished: Option<CompactJob>,
 }
 
 impl OfflineApplier {
@@ -66,13 +69,13 @@ impl OfflineApplier {
     pub(super) fn of(disk: &DynDisk, mut database: Database, config: &Config) -> Result<OfflineApplier, OpenError> {
         let Loaded {
             store,
-            writer,
+            mut writer,
             leases,
             alarms,
             auth,
             ..
         } = database.load(disk, config, &mut Vec::new())?;
-        let backend = database.backend.clone();
+        let (backend, unfinished) = (database.backend.clone(), writer.resume_compaction());
         let applier = Applier::new(Parts {
             writer,
             backend: backend.clone(),
@@ -104,6 +107,7 @@ impl OfflineApplier {
             committer: database.committer,
             store,
             outcome: ApplyOutcome::default(),
+            unfinished,
         })
     }
 
@@ -119,9 +123,10 @@ impl OfflineApplier {
         })?;
         self.applier.apply(Duration::ZERO, &[committed], &mut self.outcome)?;
         let outcome = std::mem::take(&mut self.outcome);
-        for mut compaction in outcome.compactions {
-            let failed = |error| ApplyError::Store { index, error };
-            while compaction.step().map_err(failed)? == Step::More {}
+        for compaction in outcome.compactions {
+            for mut job in self.unfinished.take().into_iter().chain([compaction]) {
+                while job.step().map_err(|error| ApplyError::Store { index, error })? == Step::More {}
+            }
         }
         Ok(())
     }
@@ -136,23 +141,22 @@ impl OfflineApplier {
         self.commit()
     }
 
-    /// In one commit: labels the database, moves it to the position `start`, and adds `bump` to its revision.
-    pub(super) fn give_birth(&mut self, origin: Origin, start: (RaftIndex, Term), bump: u64) -> Result<(), OpenError> {
+    /// In one commit: labels the database, moves it to the index of the force, and raises its revision. Returns the
+    /// membership. The store in memory misses that change, so no entry may follow.
+    pub(super) fn give_birth(mut self, forced: Forced, term: Term) -> Result<member::State, OpenError> {
         let mut batch = Batch::new();
-        if bump > 0 {
+        if forced.bump > 0 {
             // An empty key-value pair sets the store's revision. The member compacts up to it when it starts.
-            let revision = Revision::new(self.revision().saturating_add_unsigned(bump), 0);
+            let revision = Revision::new(self.revision().saturating_add_unsigned(forced.bump), 0);
             batch.put_revision(RevisionKey::put(revision), Bytes::new());
             batch.put(Bucket::Meta, schema::SCHEDULED_COMPACT, revision.to_key().to_vec());
         }
-        batch.set_consistent_index(start.0, start.1);
-        self.backend.set_origin(origin);
+        batch.set_consistent_index(RaftIndex(forced.index), term);
+        if let Some(origin) = forced.origin {
+            self.backend.set_origin(origin);
+        }
         self.backend.append(batch);
-        self.commit()
-    }
-
-    /// The membership as of the last applied entry.
-    pub(super) fn members(&self) -> Result<member::State, OpenError> {
+        self.commit()?;
         Ok(member::load_cluster(&self.backend.view())?)
     }
 

@@ -116,7 +116,7 @@ impl RestoredCluster {
             cluster: self.cluster_id,
             birth: Some(self.origin().birth),
         };
-        let mut log = Wal::create(disk, dir, &owner.encode(), config.wal_options)?;
+        let mut log = Wal::create(disk, dir, &owner.encode(None), config.wal_options)?;
         let added = self.members.iter().cloned().zip(1..);
         let entries: Vec<raftpb::Entry> = added
             .map(|(member, index)| conf_entry(&MemberChange::Add(member), index, term.0))

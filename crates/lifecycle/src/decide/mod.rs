@@ -1,10 +1,13 @@
-//! Whether a member with data may start, or become a cluster of its own (`docs/internals/lifecycle.md#the-decision`).
+//! What a member does at startup (`docs/internals/lifecycle.md#the-decision`). [`empty`] and [`as_etcd`] are for one
+//! without data. One with data may start, or become a cluster of its own.
 //!
 //! [`decide`] is a pure function of the member's [`Standing`] and the last survey. Most starts need no survey.
 //!
 //! Two survivors may ask at the same moment. So each publishes its [`Claim`] before it surveys, and at least one sees the
 //! other's. The one with less data withdraws its claim, and the other proceeds once it has.
 
+pub(crate) mod as_etcd;
+pub(crate) mod empty;
 mod standing;
 #[cfg(test)]
 mod tests;
@@ -173,9 +176,11 @@ impl Succession {
                  members, and {OVERRIDE}"
             ),
             Spent::Recovery => format!(
-                "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, move \
-                 this directory aside, and put the original one back or replace the member (etcdctl member replace). To \
-                 abandon it anyway, stop its members, and run `{}`; or {OVERRIDE}",
+                "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, put \
+                 the original data back (after --in-place: `etcdutl recover --undo={}`), or move this directory aside and \
+                 replace the member (etcdctl member replace). To abandon it anyway, stop its members, and run `{}`; or \
+                 {OVERRIDE}",
+                standing.owner.cluster,
                 Name::RefusedRecovery.removal_command(&standing.member_dir)
             ),
         };

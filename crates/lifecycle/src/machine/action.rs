@@ -14,6 +14,7 @@ use crate::bootstrap::{Config, FirstContact};
 use crate::decide::{Decided, Spent, Standing};
 use crate::repair::Quarantine;
 use crate::survey::ExistingCluster;
+use crate::ticket::{Invitation, Ticket};
 
 /// Each variant names the events that can be its result.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,7 +65,7 @@ pub enum Action {
 /// How a member enters its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// By its data or, without `--auto-join`, by its flags.
+    /// By its data.
     Stored,
     /// By its data, even with a corrupt revision.
     Unsalvaged,
@@ -79,9 +80,23 @@ pub enum Entry {
     },
     /// As the unstarted member that this cluster lists.
     Join(ExistingCluster),
+    /// By its flags, which must agree with this cluster if one runs.
+    AsEtcd {
+        initial_cluster: Vec<(String, String)>,
+        running: Option<ExistingCluster>,
+    },
 }
 
 impl Entry {
+    /// The other members, if this one joins a running cluster.
+    pub fn fellows(&self, config: &Config) -> Option<Vec<Member>> {
+        let mut config = config.clone();
+        self.clone().configure(&mut config);
+        let mut members = config.joins().then_some(config.existing)??.members;
+        members.retain(|member| !member.peer_urls.iter().any(|url| config.peer_urls.contains(url)));
+        Some(members)
+    }
+
     pub fn configure(self, config: &mut Config) {
         match self {
             Entry::Stored | Entry::Unsalvaged => {}
@@ -96,6 +111,9 @@ impl Entry {
             }
             Entry::Decided(decided) => config.decided = Some(decided),
             Entry::Join(cluster) => config.join(cluster),
+            Entry::AsEtcd { initial_cluster, running } => {
+                (config.initial_cluster, config.existing) = (initial_cluster, running);
+            }
         }
     }
 }
@@ -155,16 +173,18 @@ pub enum Task {
     Spend(Spent),
     /// Delete the record that this member is superseded.
     EndVerdict,
+    /// Delete an invitation that is fulfilled.
+    SpendTicket,
 }
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// With a state for its first contact, if the member is unconfirmed.
-    Started(Option<FirstContact>),
+    /// With a state for its first contact, if the member is unconfirmed, and with [`super::Ready::invitation`].
+    Started(Option<FirstContact>, Option<Invitation>),
     /// The members that have responded, each with the membership that it knows.
     Reported(Vec<(MemberId, ExistingCluster)>),
-    /// There is no data, and `--auto-join` is set. Nothing was written.
-    Empty,
+    /// There is no data. Nothing was written.
+    Empty(Option<Ticket>),
     /// From [`crate::OpenError::Undecided`].
     Undecided(Box<Standing>),
     /// The member was closed again, because of this result of [`super::corruption_to_salvage`].
@@ -236,8 +256,6 @@ pub struct Local {
     pub is_replacing: bool,
     /// The record that this member is superseded exists, or may exist.
     pub has_verdict: bool,
-    /// An installer has allowed one founding, whatever `--initial-cluster-state` says.
-    pub has_ticket: bool,
     /// There is no WAL, but other files show that a member has run here, or cannot be read.
     pub has_leftovers: bool,
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use world::{DynDisk, OpenMode};
 
 use crate::bootstrap::Config;
+use crate::files::{Name, SideFile};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Version {
@@ -14,7 +15,7 @@ struct Version {
     stamp: Option<String>,
 }
 
-/// The database, the `.snap` files, the WAL segments and the quarantine file. The default has none of them.
+/// The database, the `.snap` files, the WAL segments, the quarantine file and the ticket. The default has none of them.
 ///
 /// A path that cannot be read has its error, so that it never passes for a missing one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +24,9 @@ pub struct Fingerprint(BTreeMap<PathBuf, Result<Version, ErrorKind>>);
 impl Fingerprint {
     pub(super) fn take(disk: &DynDisk, config: &Config) -> Fingerprint {
         let mut files = BTreeMap::new();
-        let mut paths = vec![config.db_path(), config.repair_files(disk).quarantine_path()];
+        let side_files =
+            [Name::Quarantine, Name::Ticket].map(|name| SideFile::new(disk, &config.member_dir(), name).path);
+        let mut paths = [&[config.db_path()][..], &side_files].concat();
         for (dir, suffix) in [(config.snap_dir(), ".snap"), (config.wal_dir(), ".wal")] {
             match disk.list(&dir) {
                 Ok(entries) => {

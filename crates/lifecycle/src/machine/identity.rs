@@ -65,6 +65,11 @@ pub(super) fn check_cluster(
     cluster: &ExistingCluster,
     context: Context,
 ) -> Result<(), String> {
+    match &config.invitation {
+        Some(invitation) if invitation.cluster() == cluster.cluster_id => return Ok(()),
+        Some(_) => return Err(format!("belongs to cluster {}, which is not the recovered one", cluster.cluster_id)),
+        None => {}
+    }
     // An operator has added a member at this very URL. `etcdctl member add` prints no token.
     let is_invited = context.is_listed && (cluster.awaits(&config.peer_urls) || is_late(config, cluster));
     if is_invited || context.accepted == Some(cluster.cluster_id) || formation(config, cluster).is_some() {

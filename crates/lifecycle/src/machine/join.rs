@@ -1,5 +1,5 @@
-//! The steps of a member without usable data. [`crate::join::next_step`] decides among them. With `--auto-join`, it asks
-//! the leader to admit it, and otherwise it waits for an operator.
+//! The steps of a member without usable data. [`crate::decide`] chooses among them. With `--auto-join` or an
+//! invitation, it asks the leader to admit it, and otherwise it waits for an operator.
 //!
 //! Invariants:
 //!
@@ -18,11 +18,13 @@ use super::identity::{self, Context};
 use super::repair::{lack_of_room, room_for};
 use super::transitions::{POLL_INTERVAL, Pending};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response, Survey, Task};
-use crate::bootstrap::Config;
-use crate::join::{Answer, Data, Step, next_step};
+use crate::bootstrap::{Config, OpenError};
+use crate::decide::as_etcd;
+use crate::decide::empty::{Answer, Data, Step, next_step};
 use crate::repair::Quarantine;
 use crate::shell::shell_word;
 use crate::survey::ExistingCluster;
+use crate::ticket::Ticket;
 
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that lists this one tries to connect three times meanwhile. Every first start takes this long.
@@ -64,6 +66,7 @@ pub(super) struct Join {
     surveyed_at: Duration,
     /// A cluster that has outgrown the list has until then to connect.
     listens_until: Duration,
+    began: Duration,
 }
 
 /// The responses that count, and why others do not.
@@ -83,12 +86,16 @@ impl Join {
         if self.is_blank { identity::listing(&self.config) } else { None }
     }
 
-    /// The other members of `--initial-cluster`, with their peer URLs.
+    /// The other members of `--initial-cluster` and of an invitation, with their peer URLs.
     fn listed(&self) -> BTreeMap<String, Vec<String>> {
         let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, url) in self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name) {
             listed.entry(name.clone()).or_default().push(url.clone());
         }
+        let is_known = |url: &String| self.config.initial_cluster.iter().any(|(_, known)| known == url);
+        let invited = self.config.invitation.iter().flat_map(|invitation| &invitation.peer_urls);
+        let further = invited.filter(|url| !is_known(url) && !self.config.peer_urls.contains(url));
+        listed.extend(further.map(|url| (url.clone(), vec![url.clone()])));
         listed
     }
 
@@ -219,7 +226,7 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool
 }
 
 impl Lifecycle {
-    pub(super) fn begin_join(&mut self, unusable: Option<Quarantine>) -> Action {
+    pub(super) fn begin_join(&mut self, unusable: Option<Quarantine>, ticket: Option<&Ticket>) -> Action {
         assert!(
             self.config.auto_join || unusable.is_none(),
             "only --auto-join replaces a member's data"
@@ -227,7 +234,7 @@ impl Lifecycle {
         self.enter(Phase::Joining);
         let join = Box::new(Join {
             stage: Stage::List,
-            config: self.config.clone(),
+            config: self.config.with_ticket(ticket),
             unusable,
             since_last_repair: None,
             accepted: None,
@@ -238,6 +245,7 @@ impl Lifecycle {
             surveyed: BTreeSet::new(),
             surveyed_at: self.now,
             listens_until: self.now,
+            began: self.now,
         });
         self.advance(join, Stage::List, Action::List)
     }
@@ -250,6 +258,12 @@ impl Lifecycle {
     pub(super) fn continue_join(&mut self, mut join: Box<Join>, event: Event) -> Action {
         // It explains only a refusal of the request that follows its survey.
         let lost_quorum = join.lost_quorum.take();
+        let last_resort = match &join.stage {
+            Stage::Ask(cluster) if !self.config.auto_join => {
+                Some(format!("if that lasts: {}", manual_admission(&self.config, cluster, true)))
+            }
+            _ => None,
+        };
         match (std::mem::replace(&mut join.stage, Stage::Survey), event) {
             (Stage::List, Event::Listed(initial_cluster)) => {
                 join.config.initial_cluster = initial_cluster;
@@ -261,6 +275,9 @@ impl Lifecycle {
                         LISTENING_TIME
                     };
                 self.survey(join, Duration::ZERO, &[])
+            }
+            (Stage::Survey, Event::Surveyed(survey)) if !join.config.awaits_peers() => {
+                self.decide_as_etcd(join, &survey)
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
             (Stage::CheckBackup { is_founder }, Event::Done(Ok(()))) => {
@@ -289,11 +306,8 @@ impl Lifecycle {
                 self.start(Entry::Join(cluster))
             }
             (_, Event::Admitted(Err(reason)) | Event::Done(Err(reason))) => {
-                let reason = match lost_quorum {
-                    Some(cause) => format!("{cause}. Also, {reason}"),
-                    None => reason,
-                };
-                self.wait_to_join(join, reason, REFUSAL_INTERVAL)
+                let reasons: Vec<String> = lost_quorum.into_iter().chain([reason]).chain(last_resort).collect();
+                self.wait_to_join(join, reasons.join(". Also, "), REFUSAL_INTERVAL)
             }
             (stage, event) => panic!("{event:?} is no result of {stage:?}"),
         }
@@ -310,6 +324,25 @@ impl Lifecycle {
     fn wait_to_join(&mut self, join: Box<Join>, reason: String, pause: Duration) -> Action {
         self.wait(Level::Warning, "waiting to join a cluster", reason);
         self.survey(join, pause, &[])
+    }
+
+    fn decide_as_etcd(&mut self, join: Box<Join>, survey: &Survey) -> Action {
+        let is_late = self.now >= join.began + self.config.request_timeout();
+        match as_etcd::next_step(&join.config, &survey.responses, is_late) {
+            as_etcd::Step::Start(running) => self.start(Entry::AsEtcd {
+                initial_cluster: join.config.initial_cluster,
+                running,
+            }),
+            as_etcd::Step::Wait(reason) => self.wait_to_join(join, reason, POLL_INTERVAL),
+            as_etcd::Step::Refuse(text) => {
+                for failure in &survey.failures {
+                    let fields = [("address", format!("{}/members", failure.url)), ("error", failure.reason.clone())];
+                    self.note(Level::Warning, "failed to get cluster response", fields);
+                }
+                self.refusal = Some(OpenError::Refused(text));
+                Action::Exit(End::Failed)
+            }
+        }
     }
 
     fn decide(&mut self, mut join: Box<Join>, survey: &Survey) -> Action {
@@ -336,8 +369,7 @@ impl Lifecycle {
             None if answers.is_counted => Data::Counted,
             None => Data::None,
         };
-        join.config.join_existing = self.config.join_existing && !survey.local.has_ticket;
-        join.is_blank = matches!(data, Data::None | Data::Counted);
+        join.is_blank = matches!(data, Data::None | Data::Counted) && join.config.invitation.is_none();
         let step = next_step(&join.config, data, &answers.by_name);
         let needed = room_for(answers.database_bytes.unwrap_or(survey.local.database_bytes));
         match step {
@@ -346,7 +378,7 @@ impl Lifecycle {
                 let reasons: Vec<String> = answers.doubts.into_iter().chain([reason]).chain(failures).collect();
                 self.wait_to_join(join, reasons.join(". Also, "), POLL_INTERVAL)
             }
-            Step::Ask(cluster) if !self.config.auto_join => {
+            Step::Ask(cluster) if !join.config.may_apply() => {
                 let lost = if is_current || cluster.awaits(&self.config.peer_urls) {
                     None
                 } else {
@@ -435,7 +467,10 @@ impl Lifecycle {
     }
 
     fn ask_leader(&mut self, join: Box<Join>, cluster: ExistingCluster) -> Action {
-        assert!(self.config.auto_join, "only --auto-join lets a member join on its own");
+        assert!(
+            join.config.may_apply(),
+            "only --auto-join or a ticket lets a member join on its own"
+        );
         assert_eq!(join.accepted, Some(cluster.cluster_id), "only the intended cluster is asked");
         let action = Action::Ask {
             cluster: cluster.clone(),

@@ -62,7 +62,7 @@ impl Storage {
 
     /// Call it with the result of that action.
     pub fn end_start(&mut self, result: &Event) {
-        if matches!(result, Event::Started(_)) {
+        if matches!(result, Event::Started(..)) {
             self.judged = None;
             return;
         }
@@ -104,7 +104,6 @@ impl Storage {
             since_last_repair: self.files.since_last_repair(unix_time),
             is_replacing: self.files.is_replacing(),
             has_verdict: self.lineage_files().is_superseded().unwrap_or(true),
-            has_ticket: self.config.has_ticket(&self.disk).unwrap_or(false),
             has_leftovers: !has_wal && has_leftovers(&self.disk, &self.config).unwrap_or(true),
         }
     }
@@ -206,6 +205,7 @@ impl Storage {
             Task::EndVerdict => {
                 Event::Done(self.lineage_files().end_verdict().map_err(|error| self.in_member_dir(error)))
             }
+            Task::SpendTicket => Event::Done(self.config.ticket_file(&self.disk).remove().map_err(text)),
             Task::DiscardUnconfirmed => {
                 let discarded = Unconfirmed::new(&self.disk, &self.config).discard_data();
                 Event::Done(discarded.map_err(|error| self.in_member_dir(error)))

@@ -44,7 +44,7 @@ fn config(name: &str, listed: &[&str]) -> Config {
 fn joining(config: &Config, first: Event) -> Lifecycle {
     let settings = Settings {
         repairs: true,
-        asks_for_promotion: true,
+        stays_learner: false,
         random: 77,
         backup: None,
     };
@@ -104,7 +104,6 @@ const ROOMY: Local = Local {
     since_last_repair: None,
     is_replacing: false,
     has_verdict: false,
-    has_ticket: false,
     has_leftovers: false,
 };
 
@@ -134,7 +133,7 @@ fn a_member_asks_only_the_cluster_that_it_was_meant_for() {
         (&["a", "b", "c"], &["a", "b", "c"], None, "runs etcd, or Quorate before 0.3.0"),
         (&["a", "b", "c"], &["b", "x", "y"], ours, "lacks most of its voters"),
     ] {
-        let mut lifecycle = joining(&config("a", listed), Event::Empty);
+        let mut lifecycle = joining(&config("a", listed), Event::Empty(None));
         let action = decide(&mut lifecycle, &[("b", running(members, token))], ROOMY);
         assert_eq!(
             matches!(action, Some(Action::Ask { .. })),
@@ -154,7 +153,7 @@ fn two_clusters_are_told_apart_even_if_they_share_a_member_id() {
     };
     let mut other = ours.clone();
     other.cluster.as_mut().unwrap().cluster_id = ClusterId(10);
-    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty);
+    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty(None));
     assert_eq!(decide(&mut lifecycle, &[("b", ours), ("c", other)], ROOMY), None);
     assert!(lifecycle.reason().contains("different clusters"), "{}", lifecycle.reason());
 }
@@ -168,7 +167,7 @@ fn a_member_asks_only_if_the_database_would_fit() {
             ..ROOMY
         },
     ] {
-        let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty);
+        let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty(None));
         let cluster = running(&["a", "b", "c"], Some("etcd-cluster"));
         assert_eq!(decide(&mut lifecycle, &[("b", cluster)], local), None);
         assert!(lifecycle.reason().contains("no room"), "{}", lifecycle.reason());
@@ -176,7 +175,7 @@ fn a_member_asks_only_if_the_database_would_fit() {
 }
 
 fn starting() -> Lifecycle {
-    let settings = joining(&config("a", &["a"]), Event::Empty).settings;
+    let settings = joining(&config("a", &["a"]), Event::Empty(None)).settings;
     Lifecycle::new(config("a", &["a", "b", "c"]), settings)
 }
 
@@ -185,7 +184,7 @@ fn a_new_member_stays_out_of_raft_until_a_peer_knows_that_its_id_has_not_run() {
     for has_run in [false, true] {
         let mut lifecycle = starting();
         let contact = FirstContact::new(MemberId(1), ClusterId(9), 3);
-        lifecycle.feed(LATER, Event::Started(Some(contact.clone())));
+        lifecycle.feed(LATER, Event::Started(Some(contact.clone()), None));
         assert_eq!(lifecycle.feed(LATER, Event::Reported(Vec::new())), Action::Contact(contact));
         assert_eq!(lifecycle.phase(), Phase::Confirming);
         let mut cluster = running(&["a", "b", "c"], None).cluster.unwrap();
@@ -231,7 +230,7 @@ fn observed_in_quarantine(snapshot_index: u64) -> Event {
 /// A running voter that has downloaded a copy at Raft index 50.
 fn voter_with_copy(donors: &[(&str, Status)]) -> Lifecycle {
     let mut lifecycle = starting();
-    lifecycle.feed(LATER, Event::Started(None));
+    lifecycle.feed(LATER, Event::Started(None, None));
     if let Action::Store(Task::Record(_)) = lifecycle.feed(LATER, observed_in_quarantine(0)) {
         lifecycle.feed(LATER, Event::Done(Ok(())));
     }
@@ -311,7 +310,7 @@ fn only_the_founder_forms_a_cluster_and_only_with_the_listed_processes() {
         (&a, [("b", empty(&b)), ("c", empty(&b))], false),
         (&a, [("b", empty(&b)), ("c", empty(&other_list))], false),
     ] {
-        let action = decide(&mut joining(own, Event::Empty), &responses, ROOMY);
+        let action = decide(&mut joining(own, Event::Empty(None)), &responses, ROOMY);
         assert_eq!(action, forms.then_some(Action::CheckBackup), "{responses:?}");
     }
 }
@@ -320,7 +319,7 @@ fn only_the_founder_forms_a_cluster_and_only_with_the_listed_processes() {
 #[test]
 fn the_founder_of_several_members_draws_a_formation() {
     let [a, b, c] = ["a", "b", "c"].map(|name| config(name, &["a", "b", "c"]));
-    let mut lifecycle = joining(&a, Event::Empty);
+    let mut lifecycle = joining(&a, Event::Empty(None));
     decide(&mut lifecycle, &[("b", empty(&b)), ("c", empty(&c))], ROOMY);
     let action = lifecycle.feed(LATER, Event::Done(Ok(())));
     assert!(matches!(action, Action::Start(Entry::Form { formation: 77, .. })), "{action:?}");
@@ -330,12 +329,12 @@ fn the_founder_of_several_members_draws_a_formation() {
 #[test]
 fn a_member_follows_without_a_quorum_only_if_the_founder_has_seen_this_very_vacancy() {
     let [a, b, c] = ["a", "b", "c"].map(|name| config(name, &["a", "b", "c"]));
-    let mut follower = joining(&b, Event::Empty);
+    let mut follower = joining(&b, Event::Empty(None));
     let waiting = Status {
         vacancy: follower.vacancy(),
         ..empty(&b)
     };
-    let mut founder = joining(&a, Event::Empty);
+    let mut founder = joining(&a, Event::Empty(None));
     decide(&mut founder, &[("b", waiting), ("c", empty(&c))], ROOMY);
     let Action::Start(Entry::Form { formation, counted, .. }) = founder.feed(LATER, Event::Done(Ok(()))) else {
         panic!("a forms no cluster");
@@ -360,7 +359,7 @@ fn a_member_follows_without_a_quorum_only_if_the_founder_has_seen_this_very_vaca
             birth: api::Birth(b.birth.0 + 1),
             ..b.clone()
         },
-        Event::Empty,
+        Event::Empty(None),
     );
     for (lifecycle, follows) in [(&mut follower, true), (&mut later, false)] {
         let action = decide(lifecycle, &[("a", formed.clone())], ROOMY);

@@ -9,13 +9,13 @@ use super::recheck::Recheck;
 use super::repair::Repair;
 use super::salvage::Fallback;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
+use crate::admission::STABLE_FOR;
 use crate::bootstrap::{Config, FirstContact, OpenError};
 use crate::decide::{Force, Inquiry};
-use crate::join::STABLE_FOR;
 use crate::repair::{Evidence, Quarantine};
 use crate::succession::Verdict;
-use crate::survey::Claim;
-use crate::survey::ExistingCluster;
+use crate::survey::{Claim, ExistingCluster};
+use crate::ticket::Invitation;
 
 /// How soon damage is noticed that the reader itself does not report.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,8 +26,8 @@ const QUARANTINE_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Settings {
     /// The feature gate `SelfRepair`.
     pub repairs: bool,
-    /// `--auto-join` without `--standby`.
-    pub asks_for_promotion: bool,
+    /// `--standby`.
+    pub stays_learner: bool,
     /// A random number for the IDs of a cluster that this process forms.
     pub random: u32,
     /// `--backup-to`, for the advice to a member that cannot repair itself.
@@ -53,6 +53,7 @@ pub(super) enum Pending {
         seen: Box<Observation>,
     },
     Promotion,
+    SpendTicket,
     Checkpoint,
     Release,
     EndQuarantine,
@@ -193,10 +194,10 @@ impl Lifecycle {
             return self.rechecked(changed);
         }
         let action = match (std::mem::replace(&mut self.pending, Pending::Nothing), event) {
-            (Pending::Start, Event::Started(contact)) => self.started(contact),
+            (Pending::Start, Event::Started(contact, invitation)) => self.started(contact, invitation),
             (Pending::Contact(contact), Event::Reported(reports)) => self.contacted(contact, &reports),
             (Pending::Confirm, Event::Done(Ok(()))) => self.observe(Duration::ZERO),
-            (Pending::Start, Event::Empty) => self.begin_join(None),
+            (Pending::Start, Event::Empty(ticket)) => self.begin_join(None, ticket.as_ref()),
             (Pending::Start, Event::Undecided(standing)) => self.inquire(*standing),
             (Pending::Inquiry(inquiry), Event::Surveyed(survey)) => self.inquired(inquiry, &survey),
             (Pending::StopForSuccessor(verdict), Event::Done(_)) => self.await_undoing(*verdict, false, Duration::ZERO),
@@ -219,6 +220,8 @@ impl Lifecycle {
                 }
                 self.observe(2 * POLL_INTERVAL)
             }
+            // If the file stays, the next start tries again.
+            (Pending::SpendTicket, Event::Done(_)) => self.observe(POLL_INTERVAL),
             (Pending::Checkpoint, Event::Done(result)) => self.checkpointed(result),
             (Pending::Release, Event::Done(Ok(()))) => self.ask(Pending::EndQuarantine, Action::EndQuarantine),
             (Pending::Release | Pending::EndQuarantine, Event::Done(result)) => self.released(result),
@@ -344,7 +347,8 @@ impl Lifecycle {
         self.has_joined = false;
     }
 
-    fn started(&mut self, contact: Option<FirstContact>) -> Action {
+    fn started(&mut self, contact: Option<FirstContact>, invitation: Option<Invitation>) -> Action {
+        self.config.invitation = invitation;
         // A restart within this process is no further use of the flag.
         if self.config.force != Force::No {
             self.config.force = Force::Spent;
@@ -408,10 +412,11 @@ impl Lifecycle {
                 let message = "this member's data is unusable, so it must join under a new ID";
                 self.note(Level::Error, message, [("detail", detail)]);
                 self.has_joined = true;
-                self.begin_join(Some(Quarantine {
+                let found = Quarantine {
                     evidence: Evidence::Wal,
                     ..damage.found
-                }))
+                };
+                self.begin_join(Some(found), None)
             }
             _ => Action::Exit(End::Failed),
         }
@@ -472,7 +477,11 @@ impl Lifecycle {
     /// A learner asks for its promotion once it has kept up for [`STABLE_FOR`].
     fn seek_promotion(&mut self, seen: &Observation) -> Action {
         let find = |id| seen.members.iter().find(|member| member.id() == id);
-        if !self.settings.asks_for_promotion || !find(seen.member).is_some_and(|local| local.is_learner) {
+        if self.config.invitation.take_if(|it| it.is_fulfilled(&seen.members)).is_some() {
+            return self.ask(Pending::SpendTicket, Action::Store(Task::SpendTicket));
+        }
+        let seeks_vote = self.config.may_apply() && !self.settings.stays_learner && !self.config.is_shadow;
+        if !seeks_vote || !find(seen.member).is_some_and(|local| local.is_learner) {
             self.stop_waiting();
             self.unstable_at = self.now;
             return self.observe(POLL_INTERVAL);

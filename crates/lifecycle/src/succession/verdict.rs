@@ -124,7 +124,8 @@ impl Verdict {
 pub(crate) fn superseded_advice(member_dir: &std::path::Path) -> String {
     format!(
         "Its data is unchanged, and may hold writes that the recovered cluster lacks. To join that cluster, stop this \
-         member, move its data and WAL directories aside, and add it again (etcdctl member add). Only if the recovery \
+         member, and run the etcdutl rejoin command that the recovery has printed; or move its data and WAL directories \
+         aside, and add it again (etcdctl member add). Only if the recovery \
          was a mistake: save a snapshot of the recovered cluster, and stop all its members. This member returns once the \
          recovered one runs on its original data again, or when you run `{}`",
         Name::Superseded.removal_command(member_dir)

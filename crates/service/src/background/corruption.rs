@@ -74,8 +74,12 @@ pub(crate) async fn check_before_start(
     peers: &Peers,
     cluster: &Cluster,
     store: &mvcc::Store,
-    timeout: Duration,
+    config: &config::Config,
 ) -> Result<(), String> {
+    if cluster.is_shadow() || !config.feature_gates.is_enabled(config::Feature::InitialCorruptCheck) {
+        return Ok(());
+    }
+    let timeout = config.request_timeout();
     let local = field("local-member-id", cluster.local_id().to_string());
     log::info("starting initial corruption check", &[local.clone(), field("timeout", timeout)]);
     // Startup has verified the database against its checksums, or the scrubber is about to.

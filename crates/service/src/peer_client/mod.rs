@@ -10,7 +10,7 @@ pub(crate) mod renewals;
 pub(crate) mod secret;
 pub(crate) mod status;
 
-pub(crate) use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
+pub(crate) use calls::{Forwarded, Peers, Promotion, RemoteHash, RemoteHeader, RemoteVersions};
 pub(crate) use identity::{LocalIdentity, PeerIdentity};
 
 /// The header that carries the cluster ID, in hexadecimal.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use config::{Config, Feature};
 use gateway::{Body, response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use lifecycle::{Admissions, Admit, ExistingCluster, RepairFiles, token_hash};
+use lifecycle::{Admissions, Admit, ExistingCluster, RepairFiles, TicketFile, token_hash};
 use member::{Member, Outgoing, Urgency};
 use parking_lot::Mutex;
 use prost::Message;
@@ -51,6 +51,7 @@ pub(crate) struct Healing {
     name: String,
     token_hash: u64,
     files: RepairFiles,
+    ticket: TicketFile,
     /// The startup has rebuilt the checksums, and could not record that.
     lacks_marker: bool,
     /// The feature gate `SelfRepair`.
@@ -77,6 +78,7 @@ impl Healing {
         node: Arc<Node>,
         config: &Config,
         files: RepairFiles,
+        ticket: TicketFile,
         is_restored: bool,
         counted: Vec<u64>,
     ) -> Healing {
@@ -87,6 +89,7 @@ impl Healing {
             name: config.name.clone(),
             token_hash: token_hash(&config.initial_cluster_token),
             files,
+            ticket,
             donates: config.feature_gates.is_enabled(Feature::SelfRepair),
             admits: config.auto_join,
             admits_without_tls: config.auto_join_insecure,
@@ -119,7 +122,6 @@ impl Healing {
         let result = match (head.method, head.uri.path()) {
             (Method::POST, REPAIR_PATH) => self.offer(body, secret_hash).await,
             (Method::POST, IMAGE_PATH) => self.read_part(body, secret_hash).await,
-            (Method::POST, _) if !self.admits => Err("this member runs without --auto-join".to_owned()),
             (Method::POST, JOIN_PATH) => self.admit(body).await,
             (Method::POST, _) => self.promote(body, secret_hash).await,
             _ => return response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
@@ -273,10 +275,37 @@ impl Healing {
         image.run(Client::Itself, read).await.map_err(text)
     }
 
+    fn check_auto_join(&self) -> Result<(), String> {
+        match self.admits {
+            true => Ok(()),
+            false => Err("this member runs without --auto-join".to_owned()),
+        }
+    }
+
+    /// Only over TLS does a call to the applicant prove that it has a member's certificate.
+    fn check_secure(&self, peer_urls: &[String]) -> Result<(), String> {
+        let is_secure = |url: &String| compat::url::parse(url).is_ok_and(|url| url.is_secure());
+        match self.admits_without_tls || peer_urls.iter().all(is_secure) {
+            true => Ok(()),
+            false => Err("a peer URL without TLS needs --auto-join-insecure at the leader".to_owned()),
+        }
+    }
+
+    /// Whether the recovery of this cluster still expects a member at these addresses.
+    async fn is_invited(&self, peer_urls: &[String]) -> bool {
+        let ticket = self.ticket.clone();
+        let found = tokio::task::spawn_blocking(move || ticket.invitation()).await;
+        matches!(found, Ok(Ok(Some(it))) if it.cluster() == self.node.cluster_id && it.includes(peer_urls))
+    }
+
     /// Returns the membership, once that has an unstarted member at the applicant's URLs.
     async fn admit(&self, body: Bytes) -> Result<Bytes, String> {
         let node = &self.node;
         let request = JoinRequest::decode(body).map_err(|error| error.to_string())?;
+        let automatic = self.check_auto_join().and_then(|()| self.check_secure(&request.peer_urls));
+        if !self.is_invited(&request.peer_urls).await {
+            automatic.clone()?;
+        }
         let mut admissions = self.admissions.try_lock().map_err(|_| "another member is being admitted")?;
         if !node.leads() {
             return Err("this member is not the leader".to_owned());
@@ -286,11 +315,6 @@ impl Healing {
         }
         if !request.has_checked_cluster {
             return Err("the applicant runs a release before 0.4.0; upgrade it to 0.4.0 first".to_owned());
-        }
-        // Only over TLS does the call below prove that the applicant has a member's certificate.
-        let is_secure = |url: &String| compat::url::parse(url).is_ok_and(|url| url.is_secure());
-        if !self.admits_without_tls && !request.peer_urls.iter().all(is_secure) {
-            return Err("a peer URL without TLS needs --auto-join-insecure at the leader".to_owned());
         }
         // Otherwise a process with a copy of a member's flags could remove that member.
         for url in request.peer_urls.iter().filter(|_| !request.is_trial) {
@@ -314,6 +338,8 @@ impl Healing {
                 _ if request.is_trial => return Ok(Bytes::new()),
                 Admit::Done => return Ok(members_json(&members)),
                 Admit::Remove(former) => {
+                    // An invitation removes no member.
+                    automatic.clone()?;
                     node.membership
                         .remove(former)
                         .await
@@ -365,6 +391,10 @@ impl Healing {
 
     async fn promote(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {
         let (id, _) = self.verify(body, secret_hash).await?;
+        let peer_urls = self.node.cluster.member(id).map(|member| member.peer_urls).unwrap_or_default();
+        if !self.is_invited(&peer_urls).await {
+            self.check_auto_join()?;
+        }
         self.node.membership.promote_locally(id).await.map_err(text)?;
         log::info(
             "promoted a learner that has joined automatically",

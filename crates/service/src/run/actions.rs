@@ -28,6 +28,8 @@ const PART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Everything that the actions work on.
 pub(crate) struct Process {
     pub prepared: Prepared,
+    /// A discovery service has supplied the initial cluster of `prepared`.
+    pub has_discovered: bool,
     pub peers: Peers,
     pub storage: Arc<Mutex<Storage>>,
     /// See [`healing::APPLICANT`].
@@ -49,6 +51,7 @@ impl Process {
             }
             Action::Confirm => Event::Done(Ok(self.running().confirm()?)),
             Action::Observe(after) => Event::Observed(self.observe(after).await),
+            Action::List if self.has_discovered => Event::Listed(pairs(&self.prepared.initial_cluster)),
             Action::List => Event::Listed(pairs(&self.prepared.configured_cluster()?)),
             Action::Survey { after, urls } => Event::Surveyed(self.survey(after, urls).await),
             Action::Recheck(after) => {
@@ -186,7 +189,12 @@ impl Process {
         let listed = tokio::task::spawn_blocking(move || target.dirs())
             .await
             .map_err(|error| error.to_string())?;
-        let dirs = listed.map_err(|error| format!("all members are empty, but {shown} cannot be listed: {error}"))?;
+        let dirs = listed.map_err(|error| {
+            format!(
+                "all members are empty, but {shown} cannot be listed: {error}. Make it readable; or, if it is certain to \
+                 hold no backup, start the members once without --backup-to"
+            )
+        })?;
         if dirs.iter().any(|name| backup::HistoryName::parse(name).is_some()) {
             return Err(format!(
                 "all members are empty, but {shown} holds a backup. Stop them, and run etcdutl snapshot restore {shown} for \

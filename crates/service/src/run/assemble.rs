@@ -48,18 +48,19 @@ pub(crate) struct Assembled {
 pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let Opened {
         prepared,
+        config: member_config,
         disk,
         clock,
         peers,
-        member: mut opened,
-        files,
-        quarantine,
-        unconfirmed,
-        is_unclean,
+        ready,
     } = opened;
+    let (mut opened, quarantine, files) = (ready.member, ready.quarantine, member_config.repair_files(&disk));
+    let (unconfirmed, ticket) = (Unconfirmed::new(&disk, &member_config), member_config.ticket_file(&disk));
+    // Without syncs, no stop leaves a record.
+    let is_unclean = ready.is_unclean && !prepared.config.unsafe_no_fsync;
     let contact = opened.first_contact(unconfirmed.exists()?);
     let config = &prepared.config;
-    let lineage_files = LineageFiles::new(&disk, &config.data_dir_path().join("member"));
+    let lineage_files = LineageFiles::new(&disk, &member_config.member_dir());
     let succession = Succession::start(lineage_files, opened.cluster_id, opened.member_id);
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let counted = std::mem::take(&mut opened.counted);
@@ -97,7 +98,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         added.map_err(|error| RunError::Peers(error.to_string()))?;
     }
     Ok(Assembled {
-        healing: Healing::new(node.clone(), config, files.clone(), is_restored, counted),
+        healing: Healing::new(node.clone(), config, files.clone(), ticket, is_restored, counted),
         prepared,
         node,
         transport,

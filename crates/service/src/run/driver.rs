@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use config::{Feature, InitialCluster, Prepared, Refusal};
 use http::{HeaderMap, HeaderValue};
-use lifecycle::{Action, End, Entry, Event, Level, Lifecycle, OpenError, Phase, Settings, Status, Storage, token_hash};
+use lifecycle::{
+    Action, End, Entry, Event, Level, Lifecycle, OpenError, Phase, Settings, Startup, Status, Storage, token_hash,
+};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};
@@ -49,7 +51,7 @@ pub(crate) struct Driver<'a> {
 impl<'a> Driver<'a> {
     pub(crate) fn new(prepared: &Prepared, sockets: Sockets, delay: &'a Delay) -> Driver<'a> {
         let config = &prepared.config;
-        let mut member_config = open::member_config(prepared, None);
+        let mut member_config = open::member_config(prepared);
         // A repair may need these addresses, although a member with a WAL ignores the flag.
         member_config.initial_cluster =
             open::pairs(&InitialCluster::parse(&config.initial_cluster).unwrap_or_default());
@@ -63,7 +65,7 @@ impl<'a> Driver<'a> {
         };
         let settings = Settings {
             repairs: config.feature_gates.is_enabled(Feature::SelfRepair) && !config.shadow,
-            asks_for_promotion: config.auto_join && !config.standby,
+            stays_learner: config.standby,
             random: (applicant >> 32) as u32,
             backup: backup.as_ref().map(ToString::to_string),
         };
@@ -74,6 +76,7 @@ impl<'a> Driver<'a> {
                 peers: Peers::of(prepared),
                 storage: Arc::new(Mutex::new(Storage::new(&open::disk(config), &member_config).with_backup(backup))),
                 applicant,
+                has_discovered: false,
                 member: None,
                 waiting: None,
             },
@@ -188,11 +191,15 @@ impl<'a> Driver<'a> {
     async fn open_and_run(&mut self, entry: Entry) -> Result<Event, RunError> {
         let auth = InitialAuth::read(&self.process.prepared.config)
             .map_err(|reason| Refusal::Start(format!("--bootstrap-auth-dir: {reason}")))?;
+        if !self.process.has_discovered
+            && let Some(discovered) = config::discover(&self.process.prepared).await?
+        {
+            (self.process.prepared, self.process.has_discovered) = (discovered, true);
+        }
         let opened = match open::open(&self.process.prepared, &self.process.peers, entry, self.lifecycle.force()).await
         {
-            Ok(Ok(opened)) => opened,
-            Ok(Err(event)) => return Ok(event),
-            Err(RunError::Open(OpenError::Undecided(standing))) => return Ok(Event::Undecided(standing)),
+            Ok(Startup::Ready(opened)) => *opened,
+            Ok(Startup::Detour(event)) => return Ok(event),
             Err(RunError::Open(error)) => {
                 let damage = self.process.storage.lock().diagnose(&error);
                 self.advice = damage.as_ref().map(|damage| damage.advice.clone());
@@ -202,6 +209,7 @@ impl<'a> Driver<'a> {
             Err(error) => return Err(error),
         };
         let limiter = open::connection_limiter()?;
+        let invitation = opened.ready.invitation.clone();
         let assembled = assemble::assemble(opened)?;
         let contact = assembled.contact.clone();
         let sockets = self.sockets.as_ref().expect("the process continues").try_clone()?;
@@ -209,7 +217,7 @@ impl<'a> Driver<'a> {
         let member = RunningMember::start(assembled, sockets, limiter).await?;
         self.notices = Some(member.notices(auth));
         self.process.member = Some(member);
-        Ok(Event::Started(contact))
+        Ok(Event::Started(contact, invitation))
     }
 
     async fn stop(&mut self, end: End) -> Result<(), RunError> {

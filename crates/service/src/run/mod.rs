@@ -19,7 +19,6 @@ use net::{Dialler, TlsSettings, Trust};
 use telemetry::log;
 
 use crate::peer_client::{Peers, failed_start};
-use crate::peers::join;
 use driver::{Driver, Ended};
 use open::Sockets;
 
@@ -37,8 +36,8 @@ pub enum RunError {
     Refused(#[from] Refusal),
     #[error("{0}")]
     Discovery(#[from] DiscoveryError),
-    #[error("{0}")]
-    Join(#[from] join::JoinError),
+    #[error("incompatible with current running cluster")]
+    Incompatible,
     #[error("{0}")]
     Peers(String),
     /// The initial corruption check found that this member's data differs from a peer's.

@@ -2,13 +2,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
 use config::{Config, Feature, InitialCluster, Prepared};
-use lifecycle::{
-    Entry, Event, ExistingCluster, Force, Note, OpenError, Quarantine, RepairFiles, Unconfirmed, corruption_to_salvage,
-};
+use lifecycle::{Entry, Force, Note, OpenError, Ready, Startup};
 use net::{ConnectionLimiter, Listener};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
@@ -107,110 +105,73 @@ pub(crate) fn connection_limiter() -> Result<ConnectionLimiter, RunError> {
 
 /// A member whose data directory is open.
 pub(crate) struct Opened {
-    /// Includes the initial cluster from discovery, if that is configured.
     pub prepared: Prepared,
+    pub config: lifecycle::Config,
     pub disk: DynDisk,
     pub clock: OsClock,
     pub peers: Peers,
-    pub member: lifecycle::Opened,
-    pub files: RepairFiles,
-    pub quarantine: Option<Quarantine>,
-    pub unconfirmed: Unconfirmed,
-    /// The previous process is known not to have stopped cleanly.
-    pub is_unclean: bool,
+    pub ready: Ready,
 }
 
-/// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
-/// corruption check if it is enabled. The inner error is a result after which the lifecycle must act first.
+/// Runs [`lifecycle::start`], between the two checks that need the network.
 pub(crate) async fn open(
     prepared: &Prepared,
     peers: &Peers,
     entry: Entry,
     force: Force,
-) -> Result<Result<Opened, Event>, RunError> {
-    let mut prepared = config::discover(prepared).await?.unwrap_or_else(|| prepared.clone());
-    let (clock, disk, peers) = (OsClock::default(), disk(&prepared.config), peers.clone());
-    if member_config(&prepared, None).has_ticket(&disk)? {
-        prepared.config.initial_cluster_state = "new".to_owned();
-    }
-    let config = &prepared.config;
-    // A shadow forms no cluster anyway, and a discovery token forms only one.
-    let is_strict = config.strict_bootstrap && !config.shadow && config.discovery_endpoints.is_empty();
-    let surveys_peers = config.auto_join || is_strict;
-    let existing = if prepared.member_initialized || surveys_peers {
-        None
-    } else {
-        join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
+) -> Result<Startup<Box<Opened>>, RunError> {
+    let (clock, disk) = (OsClock::default(), disk(&prepared.config));
+    let mut config = lifecycle::Config {
+        force,
+        ..member_config(prepared)
     };
-    if config.shadow
-        && let Some(cluster) = &existing
-    {
-        check_added_as_learner(config, cluster)?;
-    }
-    let mut member_config = member_config(&prepared, existing);
-    member_config.force = force;
+    let entry = with_configured_urls(entry, &prepared.initial_cluster);
+    check_versions(&config, &entry, peers).await?;
     if prepared.member_initialized {
-        check_writable(&member_config)?;
+        check_writable(&config)?;
     }
-    match &entry {
-        Entry::Stored if surveys_peers && lifecycle::is_empty(&disk, &member_config)? => {
-            // No response could make up for an invalid list.
-            if !member_config.initial_cluster.is_empty() {
-                lifecycle::derive_ids(&member_config)?;
-            }
-            return Ok(Err(Event::Empty));
-        }
-        Entry::Join(cluster) => {
-            let others: Vec<_> = cluster.members.iter().filter(|member| member.is_started()).collect();
-            join::check_versions(&peers, &others, VERSION_TIMEOUT).await?;
-        }
-        _ => {}
-    }
-    entry.clone().configure(&mut member_config);
-    let had_record = lifecycle::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
-    let member = open_directory(&disk, &prepared, &mut member_config, &clock).await?;
-    log_notes(&member.notes);
-    if let Some(detail) = lifecycle::rollback_warning(&disk, &member_config, &member)? {
-        log::warn(
-            "possible data loss: this member's files were rolled back",
-            &[field("detail", detail)],
-        );
-    }
-    if config.shadow {
-        member.cluster.run_as_shadow();
-    }
-    let files = member_config.repair_files(&disk);
-    if let Some(detail) = corruption_to_salvage(&entry, &member, &files) {
-        return Ok(Err(Event::Corrupt(detail)));
-    }
-    let quarantine = lifecycle::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
-    let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
-    let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
-    lifecycle::check_not_default_member(&member_config, &member, lists_others || discovers)?;
-    // Valid checksums show that Quorate was the last to write. Its process may have stopped while this one waited.
-    let is_unclean = member.backend.rebuilt_checksums().is_none()
-        && member.initial_peers.is_empty()
-        && !(had_record || config.unsafe_no_fsync)
-        && !member.notes.iter().any(|note| matches!(note, Note::CleanStop));
-    if prepared.member_initialized
-        && quarantine.is_none()
-        && !member.cluster.is_shadow()
-        && config.feature_gates.is_enabled(Feature::InitialCorruptCheck)
-    {
-        let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
+    let ready = match open_directory(&disk, prepared, &mut config, &entry, &clock).await? {
+        Startup::Ready(ready) => *ready,
+        Startup::Detour(event) => return Ok(Startup::Detour(event)),
+    };
+    if prepared.member_initialized && ready.quarantine.is_none() {
+        let checked =
+            corruption::check_before_start(peers, &ready.member.cluster, &ready.member.store, &prepared.config);
         checked.await.map_err(RunError::Corrupt)?;
     }
-    Ok(Ok(Opened {
-        files,
-        unconfirmed: Unconfirmed::new(&disk, &member_config),
-        quarantine,
-        is_unclean,
-        prepared,
+    Ok(Startup::Ready(Box::new(Opened {
+        prepared: prepared.clone(),
+        config,
         disk,
         clock,
-        peers,
-        member,
-    }))
+        peers: peers.clone(),
+        ready,
+    })))
+}
+
+/// Replaces peer URLs with those of `--initial-cluster` that resolve to the same addresses, because the start compares
+/// them as text.
+fn with_configured_urls(mut entry: Entry, initial: &InitialCluster) -> Entry {
+    let deadline = Instant::now() + config::RESOLVE_DEADLINE;
+    if let Entry::AsEtcd {
+        running: Some(cluster), ..
+    } = &mut entry
+    {
+        for member in &mut cluster.members {
+            if let Some(urls) = initial.same_urls(&member.peer_urls, deadline, config::log_resolving) {
+                member.peer_urls = urls;
+            }
+        }
+    }
+    entry
+}
+
+async fn check_versions(config: &lifecycle::Config, entry: &Entry, peers: &Peers) -> Result<(), RunError> {
+    let Some(others) = entry.fellows(config) else { return Ok(()) };
+    match join::is_compatible(peers, &Vec::from_iter(&others), VERSION_TIMEOUT).await {
+        true => Ok(()),
+        false => Err(RunError::Incompatible),
+    }
 }
 
 /// The member could otherwise serve until it needs a new file, such as the next WAL segment. The wording is etcd's.
@@ -235,12 +196,13 @@ fn check_writable(config: &lifecycle::Config) -> Result<(), OpenError> {
 fn log_notes(notes: &[Note]) {
     for note in notes {
         match note {
+            Note::RolledBack(detail) => log::warn(&note.to_string(), &[field("detail", detail)]),
             Note::V2Keys(_) | Note::LogRepaired(_) | Note::ForceSpent => log::warn(&note.to_string(), &[]),
             _ => log::info(&note.to_string(), &[]),
         }
         if let Note::ForcedNewCluster { .. } = note {
             log::warn(
-                "this member is now a cluster of its own, and --force-new-cluster is spent. Never \
+                "this member is now a cluster of its own, so remove --force-new-cluster. Never \
                  start the other members with their old data directories; move those aside. Then, one member at a \
                  time, add it again (etcdctl member add) and start it with an empty data directory and \
                  --initial-cluster-state=existing",
@@ -250,33 +212,24 @@ fn log_notes(notes: &[Note]) {
     }
 }
 
-/// A shadow that was added without `--learner` would take part in the quorum.
-fn check_added_as_learner(config: &Config, cluster: &ExistingCluster) -> Result<(), RunError> {
-    let is_own = |url: &String| config.initial_advertise_peer_urls.iter().any(|own| own.to_string() == *url);
-    match cluster.members.iter().find(|member| member.peer_urls.iter().any(is_own)) {
-        Some(own) if !own.is_learner => Err(RunError::Peers(format!(
-            "--shadow needs a learner, but the cluster lists this peer URL as the voter {id}. Run etcdctl member remove \
-             {id}, and add it again with --learner. If the cluster has no quorum without it, start it without --shadow first",
-            id = own.id()
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// Waits, as etcd does, while another process holds the database.
 async fn open_directory(
     disk: &DynDisk,
     prepared: &Prepared,
     config: &mut lifecycle::Config,
+    entry: &Entry,
     clock: &OsClock,
-) -> Result<lifecycle::Opened, RunError> {
+) -> Result<Startup, RunError> {
     const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
     const LOCK_WARNING_DELAY: Duration = Duration::from_secs(1);
     let unix_ms = unix_time().as_millis() as u64;
     let mut warned = false;
     loop {
-        match lifecycle::open_keeping_cache(disk, config, clock.now(), unix_ms) {
+        let mut notes = Vec::new();
+        let result = lifecycle::start(disk, config, entry, (clock.now(), unix_ms), &mut notes);
+        log_notes(&notes);
+        match result {
             Err(OpenError::DatabaseLocked(path)) => {
                 if !warned && clock.now() > LOCK_WARNING_DELAY {
                     warned = true;
@@ -294,13 +247,7 @@ async fn open_directory(
                     return Err(error.into());
                 }
             }
-            Err(error) => return Err(error.into()),
-            Ok((opened, has_kept_cache)) => {
-                if has_kept_cache {
-                    log::info("keeping the database's synced pages in the page cache", &[]);
-                }
-                return Ok(opened);
-            }
+            result => return Ok(result?),
         }
     }
 }
@@ -313,7 +260,7 @@ pub(crate) fn pairs(cluster: &InitialCluster) -> Vec<(String, String)> {
         .collect()
 }
 
-pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> lifecycle::Config {
+pub(crate) fn member_config(prepared: &Prepared) -> lifecycle::Config {
     let config = &prepared.config;
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     let join_existing = config.initial_cluster_state == "existing";
@@ -337,9 +284,13 @@ pub(crate) fn member_config(prepared: &Prepared, existing: Option<ExistingCluste
         initial_cluster_token: config.initial_cluster_token.clone(),
         formation: 0,
         join_existing,
-        existing,
+        existing: None,
         is_listed_by_dns: !config.discovery_srv.is_empty(),
         auto_join: config.auto_join,
+        strict_bootstrap: config.strict_bootstrap && config.discovery_endpoints.is_empty(),
+        is_shadow: config.shadow,
+        names_others: config.names_others(),
+        invitation: None,
         birth: api::Birth(RandomState::new().hash_one(&config.name)),
         agreed_birth: None,
         counted: Vec::new(),

@@ -179,6 +179,11 @@ impl Cluster {
         self.members[index].as_ref().expect("the member is running").signal(Signal::CONT);
     }
 
+    pub fn add_flags(&mut self, index: usize, flags: &[&str]) {
+        let arguments = self.specs[index].arguments.as_mut().expect("the member is configured by flags");
+        arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    }
+
     pub fn restart(&mut self, index: usize) {
         self.members[index] = Some(self.specs[index].spawn());
     }

@@ -57,7 +57,7 @@ impl Cluster {
         self.hosts[host].forget_join(host, &self.options);
         let settings = Settings {
             repairs: true,
-            asks_for_promotion: true,
+            stays_learner: false,
             random: self.rng.next_u64() as u32,
             backup: None,
         };
@@ -104,7 +104,9 @@ impl Cluster {
             Err(stop) => return self.handle_exit(host, &stop),
         };
         match &event {
-            Event::Started(_) | Event::Empty | Event::StartFailed(_) => self.process(host).storage.end_start(&event),
+            Event::Started(..) | Event::Empty(_) | Event::StartFailed(_) => {
+                self.process(host).storage.end_start(&event)
+            }
             Event::Surveyed(survey) => self.mount_after(host, survey),
             _ => {}
         }
@@ -201,7 +203,7 @@ impl Cluster {
         if entry == Entry::Stored {
             if lifecycle::is_empty(&disk, &config).map_err(stop)? {
                 if !self.has_bug(InjectedBug::EmptiedMemberVotes) {
-                    return Ok(Some(Event::Empty));
+                    return Ok(Some(Event::Empty(None)));
                 }
             } else if self.damaged == Some(host) {
                 let recorded = files
@@ -220,7 +222,7 @@ impl Cluster {
             }
         }
         match entry {
-            Entry::Stored | Entry::Unsalvaged | Entry::Decided(_) => {}
+            Entry::Stored | Entry::Unsalvaged | Entry::Decided(_) | Entry::AsEtcd { .. } => {}
             Entry::Form { .. } => self.reach("a member formed a cluster with --auto-join"),
             Entry::Join(_) => self.reach("a member that had lost its data joined under a new ID"),
         }
@@ -238,7 +240,7 @@ impl Cluster {
         if let Some(found) = found {
             self.quarantine(host, found);
         }
-        Ok(Some(Event::Started(contact)))
+        Ok(Some(Event::Started(contact, None)))
     }
 
     fn contact(&self, host: usize) -> Vec<(MemberId, ExistingCluster)> {

@@ -12,6 +12,7 @@ use world::DynDisk;
 
 use crate::bootstrap::restore::FIRST_TERM;
 use crate::bootstrap::{Owner, apply_conf_changes};
+use crate::owner::Forced;
 
 /// The term and index of a Raft entry. Ordered by term and then by index, as Raft compares logs in an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +58,8 @@ pub struct Run {
     pub committed: u64,
     /// The entries that change the membership, or publish a member's name.
     membership: Vec<Entry>,
+    /// Each counts as an empty entry.
+    pub(super) forces: Vec<Forced>,
 }
 
 impl Run {
@@ -109,14 +112,33 @@ impl Run {
 }
 
 impl Log {
-    /// How much forces may have raised the revision after the entry `index`. No entry shows that.
-    pub fn bumps_after(&self, index: u64) -> u64 {
-        let forces = if index < self.last.index {
-            self.owners.len().saturating_sub(1)
-        } else {
-            0
+    /// The last entry that may change data. A new leader's first one is empty.
+    pub fn last_write(&self) -> EntryId {
+        let Some(run) = self.runs.last().filter(|run| run.last() == self.last) else {
+            return self.last;
         };
-        forces as u64 * crate::REVISION_BUMP
+        let empty = run.digests.iter().rev().take_while(|digest| digest.checksum == 0).count();
+        let index = self.last.index - empty as u64;
+        let term = run.term(index).or(run.term(index + 1)).unwrap_or(0);
+        EntryId { term, index }
+    }
+
+    /// How much forces have raised the revision after the entry `index`.
+    pub fn bumps_after(&self, index: u64) -> u64 {
+        self.forces
+            .iter()
+            .filter(|forced| forced.index > index)
+            .map(|forced| forced.bump)
+            .sum()
+    }
+}
+
+/// The entry that stands for a force.
+pub(super) fn empty_entry(term: u64, index: u64) -> Entry {
+    Entry {
+        term: Some(term),
+        index: Some(index),
+        ..Entry::default()
     }
 }
 
@@ -142,6 +164,7 @@ pub struct Log {
     pub identity: Option<(ClusterId, MemberId)>,
     /// That member with each birth that a segment names. There is one more after each force.
     pub(super) owners: Vec<Owner>,
+    forces: Vec<Forced>,
     /// In file order. Damage and a leader's snapshot each end a run.
     pub runs: Vec<Run>,
     /// The last entry, or a leader's snapshot that has replaced it.
@@ -198,6 +221,8 @@ impl Reader {
                     self.damage("a segment of another member".to_owned());
                 } else {
                     self.log.owners.extend(owner.filter(|owner| !self.log.owners.contains(owner)));
+                    let forced = Forced::decode(&metadata).filter(|forced| !self.log.forces.contains(forced));
+                    self.log.forces.extend(forced);
                 }
                 (self.is_foreign, self.follows_damage) = (is_foreign, false);
             }
@@ -214,6 +239,7 @@ impl Reader {
                     self.log.named.entry(id).or_default().id = id;
                 }
                 self.log.is_restored |= term == FIRST_TERM.0;
+                self.add_force(term, index);
                 if self
                     .log
                     .runs
@@ -251,6 +277,19 @@ impl Reader {
         self.follows_normal_entry = entry.r#type() == EntryType::EntryNormal;
         self.snapshot = None;
         self.log.runs.last_mut().expect("a run was begun").push(entry);
+    }
+
+    /// Continues the run if the snapshot at this position is that of a force.
+    fn add_force(&mut self, term: u64, index: u64) {
+        let forced = self.log.forces.last().filter(|forced| forced.index == index);
+        let run = self.log.runs.last_mut().filter(|run| run.last().index + 1 == index);
+        if self.is_in_run
+            && let Some((forced, run)) = forced.zip(run)
+        {
+            run.push(empty_entry(term, index));
+            run.forces.push(*forced);
+            (run.committed, self.log.last) = (index, run.last());
+        }
     }
 
     fn commit(&mut self, index: u64) {

@@ -5,12 +5,14 @@
 
 use std::path::Path;
 
+use api::Term;
 use api::pb::raftpb::Entry;
 use member::State;
 use wal::{Found, salvage};
 use world::{DiskFile, DynDisk, OpenMode, is_io_error};
 
 use super::base::{is_confirmed, read_only, revision_offset};
+use super::log::empty_entry;
 use super::{Assessment, Base, Digest, EntryId, Run, Source};
 use crate::bootstrap::database::Database;
 use crate::bootstrap::offline::OfflineApplier;
@@ -181,18 +183,14 @@ impl Plan {
             return changed(&self.owner.db_path());
         }
         for leg in &self.legs {
-            leg.read(disk, leg.after, leg.until.min(until), &mut |entry| {
-                database
-                    .apply(entry)
-                    .or_else(|error| refuse(format!("{}: {error}", leg.owner.wal_dir().display())))?;
-                if database.should_commit() {
-                    database.commit()?;
-                    progress(entry.index());
-                }
-                Ok(())
-            })?;
+            let (mut after, until) = (leg.after, leg.until.min(until));
+            for forced in leg.run.forces.iter().filter(|it| leg.after < it.index && it.index <= until) {
+                leg.apply(disk, &mut database, after, forced.index - 1, progress)?;
+                database.give_birth(*forced, Term(leg.run.term(forced.index).expect("the run has its forces")))?;
+                (database, after) = (OfflineApplier::open_with(disk, path, &self.owner, true)?, forced.index);
+            }
+            leg.apply(disk, &mut database, after, until, progress)?;
         }
-        database.commit()?;
         drop(database);
         // Two histories can begin with the same revisions, and differ only after the base.
         if self.witnesses().any(|witness| is_confirmed(disk, witness, path) == Some(false)) {
@@ -215,6 +213,27 @@ impl Plan {
 }
 
 impl Leg {
+    fn apply(
+        &self,
+        disk: &DynDisk,
+        database: &mut OfflineApplier,
+        after: u64,
+        until: u64,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(), OpenError> {
+        self.read(disk, after, until, &mut |entry| {
+            database
+                .apply(entry)
+                .or_else(|error| refuse(format!("{}: {error}", self.owner.wal_dir().display())))?;
+            if database.should_commit() {
+                database.commit()?;
+                progress(entry.index());
+            }
+            Ok(())
+        })?;
+        database.commit()
+    }
+
     /// Visits the entries of its run after the index `after`, up to the index `until`.
     ///
     /// # Errors
@@ -231,8 +250,14 @@ impl Leg {
         }
         let (mut next, mut result) = (after + 1, Ok(()));
         salvage(disk, &self.owner.wal_dir(), &mut |found| {
-            if let Found::Entry(entry) = found
-                && entry.index() == next
+            let entry = match found {
+                Found::Entry(entry) => entry,
+                Found::Snapshot(at) if self.run.forces.iter().any(|forced| forced.index == at.index()) => {
+                    empty_entry(at.term(), at.index())
+                }
+                _ => return,
+            };
+            if entry.index() == next
                 && next <= until
                 && result.is_ok()
                 && self.run.digest(next) == Some(Digest::of(&entry))

@@ -73,9 +73,9 @@ fn no_irreversible_step_follows_a_change_of_the_files() {
         }))
     };
     let all_empty = || surveyed(["b", "c"].map(|name| empty(&on_disk(name))));
-    assert_abandons(&[Event::Empty, listed(), Event::Surveyed(Survey::default())], "Survey");
-    assert_abandons(&[Event::Empty, listed(), working()], "is_trial: false");
-    assert_abandons(&[Event::Empty, listed(), all_empty(), all_empty(), done()], "Form");
+    assert_abandons(&[Event::Empty(None), listed(), Event::Surveyed(Survey::default())], "Survey");
+    assert_abandons(&[Event::Empty(None), listed(), working()], "is_trial: false");
+    assert_abandons(&[Event::Empty(None), listed(), all_empty(), all_empty(), done()], "Form");
 
     let replacement = [unusable(), listed(), working(), admitted(), done(), admitted(), done()];
     for (count, expected) in [(4, "MarkReplacing"), (5, "is_trial: false"), (6, "SetAside"), (7, "Join")] {
@@ -107,7 +107,7 @@ fn a_file_that_appears_during_or_after_a_startup_is_a_change() {
         let mut storage = Storage::new(&disk.dyn_disk(), &config);
         storage.begin_start();
         disk.install_file(&path, b"damaged").unwrap();
-        storage.end_start(&Event::Empty);
+        storage.end_start(&Event::Empty(None));
         assert!(storage.recheck().is_some());
 
         storage.begin_start();

@@ -85,7 +85,7 @@ fn only_a_peer_of_the_same_cluster_that_lists_a_new_member_confirms_it() {
 
 #[test]
 fn the_founder_waits_for_unlisted_members_to_connect() {
-    let mut lifecycle = joining(&config("a", &["a"]), Event::Empty);
+    let mut lifecycle = joining(&config("a", &["a"]), Event::Empty(None));
     let silence = Survey {
         failures: Vec::new(),
         responses: Vec::new(),

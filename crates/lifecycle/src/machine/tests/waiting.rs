@@ -94,7 +94,7 @@ fn an_emptied_member_names_the_recovery_only_without_a_quorum() {
         ..config("a", &["a", "b"])
     };
     for is_current in [true, false] {
-        let mut lifecycle = joining(&config, Event::Empty);
+        let mut lifecycle = joining(&config, Event::Empty(None));
         let status = Status {
             is_current,
             ..running(&["a", "b", "c"], Some("etcd-cluster"))
@@ -134,7 +134,7 @@ fn the_only_voter_names_the_recovery_if_a_learner_has_its_data() {
     let mut status = running(&["a", "b"], Some("etcd-cluster"));
     status.is_current = false;
     status.cluster.as_mut().unwrap().members[1].is_learner = true;
-    let mut lifecycle = joining(&config, Event::Empty);
+    let mut lifecycle = joining(&config, Event::Empty(None));
     assert_eq!(decide(&mut lifecycle, &[("b", status)], ROOMY), None);
     assert!(lifecycle.reason().contains("the voters [a] have no data"), "{}", lifecycle.reason());
 }

@@ -117,7 +117,7 @@ impl Cluster {
         };
         let config = &self.hosts[host].config;
         if uncounted(|| lifecycle::is_empty(&volume.unmounted, config)).map_err(stop)? {
-            return Ok(Some(Event::Empty));
+            return Ok(Some(Event::Empty(None)));
         }
         match uncounted(|| lifecycle::open(&volume.unmounted, config, Duration::ZERO, 0)) {
             Ok(_) => Err(stop("it has started without its WAL")),

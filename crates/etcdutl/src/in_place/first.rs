@@ -1,0 +1,266 @@
+//! `recover --in-place`: makes this host's member a cluster of its own, and invites the other hosts to it.
+
+use std::path::PathBuf;
+
+use api::ClusterId;
+use lifecycle::{Assessment, Invitation, Lineage, LineageFiles, Owner, Predecessor, TicketFile};
+use member::{Member, State};
+use world::DynDisk;
+
+use super::exchange::Record;
+use super::point::Comparison;
+use super::{Host, Point, Settings, Sources};
+use crate::backup::Catalog;
+use crate::log::Logger;
+use crate::print::shell_word;
+use crate::recover::{self, Built, InPlace, Recover, RecoverOptions, display_name, from_backup};
+use crate::restore::{self, Restore, Until};
+use crate::{Failure, files};
+
+/// What the new cluster begins with.
+#[derive(Clone, Debug)]
+pub(crate) enum Data {
+    /// This host's files, and those of `--compare`.
+    Directories,
+    Snapshot {
+        path: PathBuf,
+        skips_hash_check: bool,
+    },
+    Backup {
+        url: String,
+        until: Until,
+    },
+}
+
+/// A data directory in the staging place.
+struct Staged {
+    report: String,
+    /// The other members of the cluster that it replaces.
+    others: Vec<Member>,
+    /// `None` after a deliberate return to an earlier point.
+    point: Option<Point>,
+}
+
+/// Returns the report for the operator. Of `request`, the directory is ignored.
+///
+/// # Errors
+/// As [`recover::recover`], or the member is running. Its files are then unchanged, or the next command continues.
+pub(crate) fn recover(
+    disk: &DynDisk,
+    sources: &Sources,
+    data: &Data,
+    (request, options): (Recover, RecoverOptions),
+    logger: Logger,
+) -> Result<String, Failure> {
+    let settings = Settings::read(sources)?;
+    let (host, config) = (Host::open(disk, &settings)?, &settings.member);
+    let (records, found) = (host.sets.records()?, host.assess());
+    let asked = crc32c::crc32c(format!("{data:?} {:?} {}", request.compare, request.bump_revision).as_bytes());
+    // A second recovery would void the command that the other hosts were given.
+    let is_unstarted = found
+        .as_ref()
+        .is_ok_and(|found| found.is_intact() && found.overview.log.last.term <= 1);
+    let is_same = |record: &&Record| Some(ClusterId(record.cluster)) == host.cluster() && record.request == asked;
+    if let Some(earlier) = records.iter().find(is_same).filter(|_| is_unstarted) {
+        return Ok(earlier.report.clone());
+    }
+    let databases = records.iter().map(|record| host.sets.named(&record.kept).snap.join("db"));
+    let stored = databases
+        .chain([config.db_path()])
+        .filter_map(|path| restore::revision_of(disk, &path));
+    let in_place = InPlace {
+        name: config.name.clone(),
+        peer_urls: config.peer_urls.clone(),
+        output: config.recovery_dir(),
+        seen_revision: stored.chain(records.iter().map(|record| record.revision)).max().unwrap_or(0),
+        words: sources.words(),
+    };
+    let request = Recover {
+        data_dir: config.data_dir.clone(),
+        ..request
+    };
+    let backs_up = !settings.server.backup_to.is_empty();
+    let options = RecoverOptions {
+        wal_dir: config.wal_dir.clone().filter(|dir| dir.exists()),
+        backup: options.backup.or_else(|| backs_up.then(|| settings.server.backup_to.clone())),
+        in_place: Some(in_place.clone()),
+        ..options
+    };
+    let staged = match data {
+        Data::Directories => Staged::of(recover::from_directories(disk, &request, &options, logger)?),
+        Data::Backup { url, until: Until::Newest } if is_backup_of(host.cluster(), url, logger)? => {
+            Staged::of(from_backup::recover(disk, &request, &options, url, logger)?)
+        }
+        _ => host.restore(data, &in_place, request.bump_revision, found.ok().as_ref(), logger)?,
+    };
+    host.invite(staged, asked)
+}
+
+/// If so, the WAL may have writes that the backup lacks.
+fn is_backup_of(cluster: Option<ClusterId>, url: &str, logger: Logger) -> Result<bool, Failure> {
+    let selection = Catalog::open(crate::backup::open(url, logger)?)?.select(Until::Newest)?;
+    Ok(cluster.is_some() && selection.history.cluster().map(ClusterId) == cluster)
+}
+
+fn other_voters(state: &State, own: &Member) -> Vec<Member> {
+    let others = state.members.values().filter(|it| !it.is_learner && it.peer_urls != own.peer_urls);
+    others.cloned().collect()
+}
+
+impl Staged {
+    fn of(built: Built) -> Staged {
+        Staged {
+            others: other_voters(&built.state, &built.own),
+            report: built.report,
+            point: Some(built.point),
+        }
+    }
+}
+
+impl Host<'_> {
+    /// `found` are this host's own files.
+    fn restore(
+        &self,
+        data: &Data,
+        in_place: &InPlace,
+        bump_revision: u64,
+        found: Option<&Assessment>,
+        logger: Logger,
+    ) -> Result<Staged, Failure> {
+        let (snapshot, until, skip_hash_check) = match data.clone() {
+            Data::Snapshot { path, skips_hash_check } => (path, Until::Newest, skips_hash_check),
+            Data::Backup { url, until } => (url.into(), until, false),
+            Data::Directories => unreachable!("directories are recovered, not restored"),
+        };
+        let pairs: Vec<String> = in_place.peer_urls.iter().map(|url| format!("{}={url}", in_place.name)).collect();
+        let request = Restore {
+            snapshot,
+            until,
+            name: in_place.name.clone(),
+            data_dir: Some(in_place.output.clone()),
+            wal_dir: None,
+            initial_cluster: pairs.join(","),
+            initial_cluster_token: format!("recovered-{}", restore::random_cluster_id()?),
+            initial_advertise_peer_urls: in_place.peer_urls.join(","),
+            skip_hash_check,
+            bump_revision,
+            mark_compacted: bump_revision > 0,
+        };
+        let source = restore::restore_above(self.disk, &request, in_place.seen_revision, logger)?.source;
+        // A cluster on other hosts is not this one's to replace, as in a rehearsal.
+        let local = found.map(|found| (found.overview.log.identity.map(|(id, _)| id), &found.overview.members));
+        let of_source = (Some(source.point.cluster).filter(|id| id.0 != 0), &source.members);
+        let replaced: Vec<_> = local
+            .into_iter()
+            .chain([of_source])
+            .filter_map(|(cluster, state)| {
+                Some((cluster, state, state.members.values().find(|it| in_place.is_at(it))?))
+            })
+            .collect();
+        let mut predecessors = replaced.iter().map(|(id, state, own)| Predecessor::new(*id, None, own.id(), state));
+        if let Some(latest) = predecessors.next() {
+            self.record_lineage(latest, predecessors.collect())?;
+        }
+        let is_behind = found.is_some_and(|found| source.point.compare(found) == Comparison::Newer);
+        let is_deliberate = is_behind || until != Until::Newest;
+        let revision = source.point.revision;
+        Ok(Staged {
+            report: format!("Possible data loss: every write after revision {revision} of the old cluster.\n"),
+            others: replaced
+                .first()
+                .map_or_else(|| self.listed(), |(_, state, own)| other_voters(state, own)),
+            point: (!is_deliberate).then_some(source.point),
+        })
+    }
+
+    fn staged_owner(&self) -> Result<Owner, Failure> {
+        let wal_dir = self.settings.member.recovery_dir().join("member/wal");
+        Owner::of_wal(self.disk, &wal_dir).ok_or_else(|| Failure::new(format!("cannot read {}", wal_dir.display())))
+    }
+
+    fn record_lineage(&self, latest: Predecessor, further: Vec<Predecessor>) -> Result<(), Failure> {
+        let (owner, config) = (self.staged_owner()?, &self.settings.member);
+        let earlier = LineageFiles::new(self.disk, &config.member_dir()).lineage().ok().flatten();
+        let mut lineage = Lineage::new(owner.cluster, owner.member, latest, earlier.as_slice());
+        lineage.predecessors.extend(further);
+        let dir = config.recovery_dir().join("member");
+        let recorded = LineageFiles::new(self.disk, &dir).record_recovered(&lineage);
+        recorded.map_err(files::write_failure(&dir))
+    }
+
+    /// The other members of `--initial-cluster`.
+    fn listed(&self) -> Vec<Member> {
+        let server = &self.settings.server;
+        let listed = compat::initial_cluster::InitialCluster::parse(&server.initial_cluster).unwrap_or_default();
+        let others = listed.members().iter().filter(|(name, _)| **name != server.name);
+        let member = |(name, urls): (&String, &Vec<compat::url::Url>)| Member {
+            name: name.clone(),
+            peer_urls: urls.iter().map(ToString::to_string).collect(),
+            ..Member::default()
+        };
+        others.map(member).collect()
+    }
+
+    fn invite(&self, staged: Staged, request: u32) -> Result<String, Failure> {
+        let (config, cluster) = (&self.settings.member, self.staged_owner()?.cluster);
+        let others = staged.others.iter().flat_map(|member| &member.peer_urls);
+        let others = others.filter(|url| !config.peer_urls.contains(url));
+        let peer_urls: Vec<String> = config.peer_urls.iter().chain(others).cloned().collect();
+        let dir = config.recovery_dir().join("member");
+        let invited = TicketFile::new(self.disk, &dir).write(&Invitation::new(cluster, peer_urls.clone()));
+        invited.map_err(files::write_failure(&dir))?;
+        let revision = restore::revision_of(self.disk, &dir.join("snap/db")).unwrap_or(0);
+        let rejoin = self.rejoin_advice(&staged, cluster, &peer_urls);
+        let record = Record {
+            cluster: cluster.0,
+            peer_urls,
+            revision,
+            request,
+            ..Record::default()
+        };
+        self.install(record, |kept| {
+            format!(
+                "{}\nRecovered {} in {}, as cluster {cluster} at revision {revision}. {kept}\n{}\n{rejoin}To undo the \
+                 recovery, stop all members, and run `{}` on each host.\n",
+                staged.report,
+                config.name,
+                config.data_dir.display(),
+                self.start_advice(),
+                self.undo_command(cluster)
+            )
+        })
+    }
+
+    fn rejoin_advice(&self, staged: &Staged, cluster: ClusterId, peer_urls: &[String]) -> String {
+        if staged.others.is_empty() {
+            return String::new();
+        }
+        let mut names: Vec<String> = staged.others.iter().map(display_name).collect();
+        names.sort_unstable();
+        let sources = &self.settings.sources;
+        let command = format!(
+            "etcdutl rejoin --cluster-id={cluster} --peer-urls={} {}{}",
+            shell_word(peer_urls.join(",")),
+            staged
+                .point
+                .map_or("--discard-newer".to_owned(), |point| format!("--recovered-to={point}")),
+            sources.file_words()
+        );
+        let (how, command) = match sources {
+            _ if sources.is_package() => (
+                "run this as root",
+                format!("systemctl stop etcd && {command} && systemctl start etcd"),
+            ),
+            Sources { flags, .. } if flags.is_empty() => ("stop the member, run this, and start it", command),
+            _ => (
+                "stop the member, run this followed by -- and that member's flags, and start it",
+                command,
+            ),
+        };
+        format!(
+            "Then, on each other host ({}), {how}. It joins as a learner, and becomes a voter:\n  {command}\n\
+             Until then, keep those members down: together they could serve stale data.\n",
+            names.join(", ")
+        )
+    }
+}

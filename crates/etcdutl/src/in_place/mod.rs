@@ -1,0 +1,99 @@
+//! The one procedure for a disaster (`docs/operating/recover.md`): `recover --in-place` on one host, `rejoin` on each
+//! other, and `recover --undo` to take either back.
+//!
+//! Each builds or chooses a set of files, and exchanges the member's own for it. Each can be repeated at any point.
+
+mod exchange;
+mod first;
+mod point;
+mod rejoin;
+mod settings;
+mod undo;
+
+use std::net::TcpListener;
+
+use api::ClusterId;
+use lifecycle::{Assessment, Owner};
+use world::DynDisk;
+
+use self::exchange::{BEFORE, Record, STAGED, Sets};
+use self::settings::Settings;
+use crate::Failure;
+use crate::recover::survivor;
+
+pub(crate) use first::{Data, recover};
+pub(crate) use point::Point;
+pub(crate) use rejoin::{Rejoin, rejoin};
+pub(crate) use settings::Sources;
+pub(crate) use undo::undo;
+
+/// A host whose member is stopped, and has one whole set of files.
+struct Host<'a> {
+    disk: &'a DynDisk,
+    settings: &'a Settings,
+    sets: Sets<'a>,
+    _ports: Vec<TcpListener>,
+}
+
+impl<'a> Host<'a> {
+    fn open(disk: &'a DynDisk, settings: &'a Settings) -> Result<Host<'a>, Failure> {
+        let _ports = settings.exclude_member(disk)?;
+        let sets = Sets::new(disk, &settings.member);
+        sets.settle()?;
+        Ok(Host {
+            disk,
+            settings,
+            sets,
+            _ports,
+        })
+    }
+
+    fn assess(&self) -> Result<Assessment, Failure> {
+        Assessment::read(self.disk, &self.settings.member).map_err(survivor::failure)
+    }
+
+    /// The cluster that the member belongs to, or is to join.
+    fn cluster(&self) -> Option<ClusterId> {
+        let config = &self.settings.member;
+        let invited = || Some(config.ticket_file(self.disk).invitation().ok()??.cluster());
+        Owner::of_wal(self.disk, &config.wal_dir())
+            .map(|owner| owner.cluster)
+            .or_else(invited)
+    }
+
+    /// Installs the data directory that was built in [`lifecycle::Config::recovery_dir`]. `report` takes the sentence
+    /// about the old files.
+    fn install(&self, record: Record, report: impl FnOnce(&str) -> String) -> Result<String, Failure> {
+        self.sets.spread()?;
+        let kept = self.sets.unused_name(BEFORE);
+        let report = report(&format!("The old files are in {}.", self.places(&kept)));
+        self.exchange(Record {
+            installed: STAGED.to_owned(),
+            kept,
+            report,
+            ..record
+        })
+    }
+
+    fn exchange(&self, record: Record) -> Result<String, Failure> {
+        self.sets.prepare(self.settings.owner())?;
+        self.sets.exchange(record.clone())?;
+        Ok(record.report)
+    }
+
+    fn places(&self, set: &str) -> String {
+        let roots: Vec<String> = self.sets.roots(set).iter().map(|dir| dir.display().to_string()).collect();
+        roots.join(" and ")
+    }
+
+    fn start_advice(&self) -> &'static str {
+        match self.settings.sources.is_package() {
+            true => "Start this member (systemctl start etcd).",
+            false => "Start this member with its usual settings.",
+        }
+    }
+
+    fn undo_command(&self, cluster: ClusterId) -> String {
+        format!("etcdutl recover --undo={cluster}{}", self.settings.sources.words())
+    }
+}

@@ -1,0 +1,74 @@
+//! How far the data of a recovery reached, so that another host can tell whether it has more.
+
+use std::fmt;
+use std::str::FromStr;
+
+use api::ClusterId;
+use lifecycle::Assessment;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Point {
+    /// 0 if the data does not show it.
+    pub cluster: ClusterId,
+    /// 0 without a WAL, because a database's can be outdated. Its entries are committed, so the index is enough.
+    pub term: u64,
+    pub index: u64,
+    /// A force keeps the cluster ID and reuses indexes, but raises the revision.
+    pub revision: i64,
+}
+
+/// What a host holds, compared with a [`Point`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Comparison {
+    NothingMore,
+    Newer,
+    /// It is of another cluster, so the two cannot be compared.
+    Foreign,
+}
+
+impl Point {
+    pub(super) fn compare(self, found: &Assessment) -> Comparison {
+        let overview = &found.overview;
+        let stored = found.database.as_ref().ok();
+        if stored.is_some_and(|base| base.revision > self.revision.max(1)) {
+            return Comparison::Newer;
+        }
+        let label = || Some(stored?.origin?.cluster);
+        let cluster = overview.log.identity.map(|(cluster, _)| cluster).or_else(label);
+        if self.cluster.0 != 0 && cluster.is_some_and(|cluster| cluster != self.cluster) {
+            return Comparison::Foreign;
+        }
+        let last = overview.log.last_write();
+        let is_later = if self.term == 0 {
+            last.index > self.index
+        } else {
+            (last.term, last.index) > (self.term, self.index)
+        };
+        match is_later || (overview.has_lost_entries() && overview.committed > self.index) {
+            true => Comparison::Newer,
+            false => Comparison::NothingMore,
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}/{}", self.cluster, self.term, self.index, self.revision)
+    }
+}
+
+impl FromStr for Point {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Point, ()> {
+        let [cluster, term, index, revision] = text.split('/').collect::<Vec<_>>()[..] else {
+            return Err(());
+        };
+        Ok(Point {
+            cluster: ClusterId(u64::from_str_radix(cluster, 16).map_err(drop)?),
+            term: term.parse().map_err(drop)?,
+            index: index.parse().map_err(drop)?,
+            revision: revision.parse().map_err(drop)?,
+        })
+    }
+}

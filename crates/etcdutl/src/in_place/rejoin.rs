@@ -1,0 +1,80 @@
+//! `rejoin`: sets this host's data aside, and leaves the ticket with which its member joins a recovered cluster.
+
+use api::ClusterId;
+use lifecycle::{Invitation, TicketFile};
+use world::DynDisk;
+
+use super::exchange::Record;
+use super::point::Comparison;
+use super::{Host, Point, Settings, Sources};
+use crate::print::shell_word;
+use crate::{Failure, files};
+
+/// The flags of `rejoin`.
+pub(crate) struct Rejoin {
+    pub cluster: ClusterId,
+    pub peer_urls: Vec<String>,
+    /// `None` gives up any newer data.
+    pub recovered_to: Option<Point>,
+}
+
+/// Returns the report for the operator.
+///
+/// # Errors
+/// The member is running, is not invited, or has data that the recovery lacks.
+pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Result<String, Failure> {
+    let settings = Settings::read(sources)?;
+    let (host, config, cluster) = (Host::open(disk, &settings)?, &settings.member, request.cluster);
+    let (name, start) = (&config.name, host.start_advice());
+    if host.cluster() == Some(cluster) {
+        return Ok(format!(
+            "{name} already belongs to cluster {cluster}, or is about to join it. {start}\n"
+        ));
+    }
+    let invitation = Invitation::new(cluster, request.peer_urls.clone());
+    if !invitation.includes(&config.peer_urls) {
+        let urls = config.peer_urls.join(",");
+        return Err(Failure::new(format!("the recovered cluster expects no member at {urls}")).advise(format!(
+            "Check that this is the right host. To add a new one, empty its data directory, and run `etcdctl member add \
+             {} --learner --peer-urls={}`",
+            shell_word(name),
+            shell_word(&urls)
+        )));
+    }
+    if let Some(point) = request.recovered_to {
+        host.check_nothing_more(point, request)?;
+    }
+    let dir = config.recovery_dir().join("member");
+    disk.create_dir_durably(&dir, 0o700)
+        .map_err(|(dir, error)| files::write_failure(dir)(error))?;
+    TicketFile::new(disk, &dir).write(&invitation).map_err(files::write_failure(&dir))?;
+    let record = Record {
+        cluster: cluster.0,
+        peer_urls: invitation.peer_urls,
+        ..Record::default()
+    };
+    host.install(record, |kept| {
+        format!("{kept}\n{start} It joins cluster {cluster} as a learner, and then becomes a voter.\n")
+    })
+}
+
+impl Host<'_> {
+    fn check_nothing_more(&self, point: Point, request: &Rejoin) -> Result<(), Failure> {
+        let text = match self.assess().map(|found| point.compare(&found)) {
+            Ok(Comparison::NothingMore) => return Ok(()),
+            Ok(Comparison::Newer) => "this host has newer data than the recovery used".to_owned(),
+            Ok(Comparison::Foreign) => {
+                "this host has the data of another cluster than the one that was recovered".to_owned()
+            }
+            Err(failure) => format!("this host may have newer data than the recovery used: {}", failure.text),
+        };
+        let (cluster, words) = (request.cluster, self.settings.sources.words());
+        Err(Failure::new(text).advise(format!(
+            "Nothing was changed. To keep this data, stop the recovered members, and undo the recovery on their hosts \
+             (etcdutl recover --undo={cluster}). Then start the old members if they are a quorum, or recover here:\n  \
+             etcdutl recover --in-place{words}\nTo give this data up instead:\n  \
+             etcdutl rejoin --cluster-id={cluster} --peer-urls={} --discard-newer{words}",
+            shell_word(request.peer_urls.join(","))
+        )))
+    }
+}

@@ -1,0 +1,142 @@
+//! The settings of this host's member, read as its service would read them.
+
+use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use compat::errno;
+use world::DynDisk;
+
+use crate::print::shell_word;
+use crate::{Failure, files};
+
+/// The package's unit reads them in this order.
+const PACKAGE_FILES: [&str; 2] = ["/etc/default/etcd", "/etc/etcd/etcd.conf"];
+const HOW_TO_NAME: &str = "Name the file with the member's variables (--env-file), or give its flags after --, as in \
+    `-- --config-file=FILE`";
+
+/// Where the settings are. The default stands for the package's files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sources {
+    pub env_files: Vec<String>,
+    pub flags: Vec<String>,
+}
+
+impl Sources {
+    pub(super) fn is_package(&self) -> bool {
+        self.env_files.is_empty() && self.flags.is_empty()
+    }
+
+    /// The end of a command line for this host.
+    pub(super) fn words(&self) -> String {
+        let flags = (!self.flags.is_empty()).then(|| "--".to_owned()).into_iter();
+        let flags = flags.chain(config::shown_arguments(self.flags.iter().cloned()));
+        self.file_words() + &flags.map(|flag| format!(" {}", shell_word(flag))).collect::<String>()
+    }
+
+    /// The part of [`Sources::words`] that is likely to be the same on other hosts.
+    pub(super) fn file_words(&self) -> String {
+        self.env_files
+            .iter()
+            .map(|file| format!(" --env-file={}", shell_word(file)))
+            .collect()
+    }
+
+    fn environment(&self) -> Result<Vec<(String, String)>, Failure> {
+        let mut files: Vec<&str> = self.env_files.iter().map(String::as_str).collect();
+        let mut variables = Vec::new();
+        if self.is_package() {
+            files.extend(PACKAGE_FILES.into_iter().filter(|file| !matches!(std::fs::exists(file), Ok(false))));
+            if files.is_empty() {
+                return Err(Failure::new(format!("{} does not exist", PACKAGE_FILES[1])).advise(HOW_TO_NAME));
+            }
+            let host = read("/proc/sys/kernel/hostname")?;
+            variables = config::parse_environment(&format!("ETCD_DATA_DIR=/var/lib/etcd/default\nETCD_NAME={host}"));
+        } else if files.is_empty() {
+            variables = config::environment();
+        }
+        for file in files {
+            let assigned = config::parse_environment(&read(file)?);
+            for (name, value) in assigned {
+                variables.retain(|(other, _)| *other != name);
+                variables.push((name, value));
+            }
+        }
+        Ok(variables)
+    }
+}
+
+fn read(path: &str) -> Result<String, Failure> {
+    let bytes = std::fs::read(path).map_err(|error| Failure::new(errno::at_path("read", Path::new(path), &error)))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+pub(super) struct Settings {
+    pub sources: Sources,
+    pub server: config::Config,
+    /// Only its name, its peer URLs and its directories are set.
+    pub member: lifecycle::Config,
+}
+
+impl Settings {
+    pub(super) fn read(sources: &Sources) -> Result<Settings, Failure> {
+        let (environment, mut flags) = (sources.environment()?, sources.flags.clone());
+        let of_unit = environment.iter().filter(|(name, _)| name == "DAEMON_ARGS");
+        flags.extend(of_unit.flat_map(|(_, words)| words.split_whitespace().map(str::to_owned)));
+        let server = config::of_stopped_member(&flags, &environment)
+            .map_err(|reason| Failure::new(format!("the member's settings are invalid: {reason}")))?;
+        // A wrong guess would act on another directory than the member's.
+        if !server.data_dir_path().is_absolute() || !server.wal_dir_path().is_absolute() {
+            let text = "the member's settings need an absolute --data-dir, and --wal-dir if it has one";
+            return Err(Failure::new(text).advise(HOW_TO_NAME));
+        }
+        let clean = |path: PathBuf| path.components().collect::<PathBuf>();
+        let member = lifecycle::Config {
+            wal_dir: (!server.wal_dir.is_empty()).then(|| clean(server.wal_dir_path())),
+            peer_urls: server.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
+            ..lifecycle::Config::single(&server.name, clean(server.data_dir_path()), "", "")
+        };
+        Ok(Settings {
+            sources: sources.clone(),
+            server,
+            member,
+        })
+    }
+
+    /// Fails while the member runs. Until the result is dropped, neither it nor a second command can start.
+    ///
+    /// A member that waits has no lock on its database, but each one has bound its peer port.
+    pub(super) fn exclude_member(&self, disk: &DynDisk) -> Result<Vec<TcpListener>, Failure> {
+        let mut addresses: Vec<String> = self.server.listen_peer_urls.iter().map(|url| url.address()).collect();
+        addresses.dedup();
+        let mut held = Vec::new();
+        for address in addresses {
+            match TcpListener::bind(&address) {
+                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && held.is_empty() => {
+                    let text =
+                        format!("{} seems to be running: its peer address {address} is in use", self.member.name);
+                    return Err(Failure::new(text).advise("Stop the member's service, and repeat this command"));
+                }
+                // The address may be that of a container.
+                result => held.extend(result.ok()),
+            }
+        }
+        files::check_unlocked(disk, &self.member.db_path())?;
+        Ok(held)
+    }
+
+    /// The user and the group that run the member, if anything shows them.
+    pub(super) fn owner(&self) -> Option<(u32, u32)> {
+        let of = |path: PathBuf| std::fs::metadata(path).ok().map(|found| (found.uid(), found.gid()));
+        let id = |option| {
+            let printed = Command::new("id").args([option, "etcd"]).output().ok()?.stdout;
+            String::from_utf8(printed).ok()?.trim().parse().ok()
+        };
+        // A new volume belongs to root.
+        let of_package = || self.sources.is_package().then(|| id("-u").zip(id("-g")))?;
+        let config = &self.member;
+        let of_directories = || [config.wal_dir(), config.data_dir.clone()].into_iter().filter_map(of).max();
+        of(config.db_path()).or_else(of_package).or_else(of_directories)
+    }
+}

@@ -1,0 +1,87 @@
+//! `recover --undo`: puts back the files that a recovery or a rejoin has set aside, and keeps the new ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::ClusterId;
+use futures_util::future::join_all;
+use net::{Call, Client};
+use world::DynDisk;
+
+use super::exchange::{Record, STAGED, UNDONE};
+use super::{Host, Settings, Sources};
+use crate::Failure;
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the report for the operator.
+///
+/// # Errors
+/// This member or the recovered cluster is running, or this host has no files from before that recovery.
+pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Result<String, Failure> {
+    let settings = Settings::read(sources)?;
+    let host = Host::open(disk, &settings)?;
+    let records = host.sets.records()?;
+    let (recoveries, undone): (Vec<&Record>, Vec<&Record>) = records.iter().partition(|it| it.installed == STAGED);
+    // A host can have rejoined one cluster twice, with another between. Only the first set is from before it.
+    let Some(recovery) = recoveries.iter().find(|record| record.cluster == cluster.0) else {
+        if let Some(earlier) = undone.iter().find(|record| record.cluster == cluster.0) {
+            return Ok(earlier.report.clone());
+        }
+        let known: Vec<String> = recoveries.iter().map(|record| ClusterId(record.cluster).to_string()).collect();
+        return Err(Failure::new(format!("this host has no files from before the recovery {cluster}"))
+            .advise(format!("The recoveries that can be undone here: [{}]", known.join(", "))));
+    };
+    // Its members may have changed, and a later recovery may have replaced it.
+    let members = host.assess().map(|found| found.overview.members.members).unwrap_or_default();
+    let mut urls: Vec<String> = members.into_values().flat_map(|member| member.peer_urls).collect();
+    urls.extend(recovery.peer_urls.clone());
+    urls.retain(|url| !settings.member.peer_urls.contains(url));
+    urls.sort_unstable();
+    urls.dedup();
+    check_down(&settings, &urls, &[Some(cluster), host.cluster()])?;
+    let kept = host.sets.unused_name(UNDONE);
+    host.exchange(Record {
+        installed: recovery.kept.clone(),
+        report: format!(
+            "{} has its files from before the recovery {cluster} again. The recovered ones are in {}.\n{} Restart all \
+             clients too: the revision has gone back, so their watches would miss changes.\n",
+            settings.member.name,
+            host.places(&kept),
+            host.start_advice()
+        ),
+        kept,
+        cluster: cluster.0,
+        revision: recovery.revision,
+        ..Record::default()
+    })
+}
+
+/// Fails if a member of one of these clusters may run at one of the URLs.
+fn check_down(settings: &Settings, urls: &[String], clusters: &[Option<ClusterId>]) -> Result<(), Failure> {
+    let client = Client::new(Arc::new(config::peer_dialler(&settings.server).map_err(Failure::new)?));
+    let ask = async |text: &String| {
+        let url = compat::url::parse(text).ok()?;
+        match client.head(&url, &Call::get("/members"), TIMEOUT).await {
+            Ok((_, headers)) => {
+                let id = u64::from_str_radix(headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16).ok()?;
+                let is_recovered = clusters.contains(&Some(ClusterId(id)));
+                is_recovered.then(|| format!("the recovered cluster still runs at {text}"))
+            }
+            // A host that accepts no connection runs no member, or is out of reach. Any other failure may hide one.
+            Err(error) => {
+                let connected = tokio::time::timeout(TIMEOUT, tokio::net::TcpStream::connect(url.address())).await;
+                matches!(connected, Ok(Ok(_)))
+                    .then(|| format!("the recovered cluster may still run at {text}: {error}"))
+            }
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;
+    match runtime.block_on(join_all(urls.iter().map(ask))).into_iter().flatten().next() {
+        None => Ok(()),
+        Some(text) => {
+            Err(Failure::new(text).advise("Nothing was changed. Stop all its members, and repeat this command"))
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! `etcdutl recover --in-place`, and the commands that it prints. Each host is a directory with an `etcd.conf`.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use testkit::cluster::Cluster;
+use testkit::member::etcd_binary;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
+
+use crate::auto_join::{configured, wait_for_line, wait_for_voters};
+
+const RECOVER: &str = "etcdutl recover --in-place --env-file=etcd.conf";
+
+struct Hosts {
+    cluster: Cluster,
+    dir: PathBuf,
+}
+
+impl Hosts {
+    /// Running members that have one key. The second has a WAL directory of its own.
+    async fn start(dir: &Path, count: usize, extra: &[&str]) -> Hosts {
+        let fast = [("auto-join", "false"), ("heartbeat-interval", "50"), ("election-timeout", "500")];
+        let mut cluster = configured(dir, &vec![count; count], &fast.map(|(name, value)| (name, value.to_owned())));
+        for index in 0..count {
+            cluster.add_flags(index, extra);
+            if index == 1 {
+                cluster.add_flags(index, &[&format!("--wal-dir={}/wal", dir.display())]);
+            }
+            let variable = |flag: &String| {
+                let (name, value) = flag.trim_start_matches('-').split_once('=').unwrap();
+                format!("ETCD_{}='{value}'\n", name.to_uppercase().replace('-', "_"))
+            };
+            let variables: String = cluster.specs[index].arguments.iter().flatten().map(variable).collect();
+            fs::create_dir(dir.join(format!("host{index}"))).unwrap();
+            fs::write(dir.join(format!("host{index}/etcd.conf")), variables).unwrap();
+            cluster.restart(index);
+        }
+        cluster.put(0, "key", "old").await;
+        cluster.wait_for_convergence().await;
+        let dir = dir.to_owned();
+        Hosts { cluster, dir }
+    }
+
+    /// The command's stdout, or its stderr if it fails.
+    fn run(&self, index: usize, command: &str) -> Result<String, String> {
+        let path = format!("{}:/usr/bin:/bin", etcd_binary().parent().unwrap().display());
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", command])
+            .env("PATH", path)
+            .current_dir(self.dir.join(format!("host{index}")));
+        let output = shell.output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() {
+            Ok(text(output.stdout))
+        } else {
+            Err(text(output.stderr))
+        }
+    }
+
+    fn stop(&mut self, indexes: impl IntoIterator<Item = usize>) {
+        indexes.into_iter().for_each(|index| self.cluster.kill(index));
+    }
+
+    fn data(&self, index: usize) -> &Path {
+        &self.cluster.specs[index].data
+    }
+
+    async fn value(&self, index: usize) -> String {
+        self.cluster.get(index, "key", false).await.unwrap()
+    }
+
+    async fn revision(&self, index: usize) -> i64 {
+        self.cluster.status(index).await.header.unwrap().revision
+    }
+
+    /// Stops the first member, and returns the command that restores a copy of its database.
+    fn save(&mut self) -> String {
+        self.cluster.members[0].take().unwrap().terminate();
+        fs::copy(self.data(0).join("member/snap/db"), self.dir.join("saved.db")).unwrap();
+        format!("{RECOVER} --from-snapshot={}/saved.db --skip-hash-check", self.dir.display())
+    }
+}
+
+/// The first command in `text` that contains `word`: a line of its own, or one in backticks.
+fn printed<'t>(text: &'t str, word: &str) -> &'t str {
+    let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
+    let mut commands = text.split('`').skip(1).step_by(2).chain(lines);
+    commands
+        .find(|command| command.contains(word))
+        .unwrap_or_else(|| panic!("no {word} in {text}"))
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn one_command_on_each_host_recovers_the_cluster_and_one_undoes_that() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    assert!(hosts.run(0, RECOVER).unwrap_err().contains("seems to be running"));
+    hosts.stop(0..3);
+    fs::remove_dir_all(hosts.data(2)).unwrap();
+    let report = hosts.run(0, RECOVER).unwrap();
+    assert_eq!(hosts.run(0, RECOVER), Ok(report.clone()));
+    let (rejoin, undo) = (printed(&report, "rejoin"), printed(&report, "--undo"));
+    for index in [1, 2] {
+        hosts.run(index, rejoin).unwrap();
+        hosts.cluster.restart(index);
+    }
+    // Their settings say that the cluster is new, and nothing else responds.
+    wait_for_line(&hosts.cluster, 1, "does not respond; start its members").await;
+    assert!(hosts.run(1, rejoin).unwrap_err().contains("seems to be running"));
+    hosts.cluster.restart(0);
+    wait_for_voters(&hosts.cluster, 3, 0).await;
+    assert_eq!(hosts.value(2).await, "old");
+    hosts.cluster.put(1, "key", "new").await;
+    let is_spent = async || ensure((0..3).all(|at| !hosts.data(at).join("member/ticket").exists()), "a ticket");
+    until(is_spent, || hosts.cluster.log(0)).await;
+
+    hosts.stop([1]);
+    assert!(hosts.run(1, rejoin).unwrap().contains("already belongs"));
+    assert!(hosts.run(1, undo).unwrap_err().contains("still runs"));
+    hosts.stop([0, 2]);
+    for index in [0, 1, 2, 1] {
+        hosts.run(index, undo).unwrap();
+    }
+    (0..2).for_each(|index| hosts.cluster.restart(index));
+    assert_eq!(hosts.value(1).await, "old");
+    assert!(hosts.data(0).join("undone-recovery/member/snap/db").exists());
+    assert!(!hosts.data(1).join("undone-recovery.2").exists());
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_host_with_newer_data_refuses_to_rejoin_and_says_how_to_keep_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    hosts.stop([0]);
+    hosts.cluster.put(1, "key", "missed").await;
+    hosts.stop([1, 2]);
+    let report = hosts.run(0, RECOVER).unwrap();
+    let refusal = hosts.run(1, printed(&report, "rejoin")).unwrap_err();
+    assert!(refusal.contains("has newer data"), "{refusal}");
+    hosts.run(2, printed(&refusal, "--discard-newer")).unwrap();
+    hosts.run(0, printed(&report, "--undo")).unwrap();
+
+    let report = hosts.run(1, printed(&refusal, "--in-place")).unwrap();
+    hosts.cluster.restart(1);
+    for index in [0, 2] {
+        hosts.run(index, printed(&report, "rejoin")).unwrap();
+        hosts.cluster.restart(index);
+    }
+    assert_eq!(hosts.value(0).await, "missed");
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_later_leader_admits_the_last_host_and_no_other_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    hosts.stop(0..3);
+    let report = hosts.run(0, RECOVER).unwrap();
+    let rejoin = printed(&report, "rejoin");
+    hosts.run(1, rejoin).unwrap();
+    (0..2).for_each(|index| hosts.cluster.restart(index));
+    wait_for_voters(&hosts.cluster, 2, 0).await;
+    while hosts.cluster.leader().await == 0 {
+        hosts.cluster.members[0].take().unwrap().terminate();
+        hosts.cluster.restart(0);
+        hosts.value(0).await;
+    }
+    let port = hosts.cluster.specs[2].peer_port;
+    let (own, other) = (format!("127.0.0.1:{port}"), format!("localhost:{port}"));
+    assert!(
+        hosts
+            .run(2, &rejoin.replace(&own, &other))
+            .unwrap_err()
+            .contains("expects no member")
+    );
+    hosts.run(2, rejoin).unwrap();
+
+    let ticket = hosts.data(1).join("member/ticket");
+    let original = fs::read_to_string(&ticket).unwrap();
+    fs::write(&ticket, original.replace(&own, &other)).unwrap();
+    hosts.cluster.restart(2);
+    wait_for_line(&hosts.cluster, 2, "etcdctl member add m2").await;
+    fs::write(&ticket, original).unwrap();
+    wait_for_voters(&hosts.cluster, 3, 0).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn only_a_deliberate_return_gives_up_the_newer_data_of_other_hosts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    let restore = hosts.save();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "mistake").await;
+    hosts.cluster.wait_for_convergence().await;
+    hosts.stop(0..3);
+
+    fs::remove_dir_all(hosts.data(2)).unwrap();
+    let report = hosts.run(2, &restore).unwrap();
+    assert!(hosts.run(1, printed(&report, "rejoin")).unwrap_err().contains("has newer data"));
+
+    let report = hosts.run(0, &restore).unwrap();
+    hosts.run(1, printed(&report, "rejoin")).unwrap();
+    (0..2).for_each(|index| hosts.cluster.restart(index));
+    assert_eq!(hosts.value(0).await, "old");
+    wait_for_voters(&hosts.cluster, 2, 0).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_restored_member_does_not_start_beside_the_cluster_that_it_replaces() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    let restore = hosts.save();
+    hosts.cluster.put(1, "key", "later").await;
+    hosts.run(0, &restore).unwrap();
+    let mut member = hosts.cluster.specs[0].spawn();
+    assert!(!member.wait_for_exit(WAIT_TIMEOUT).success());
+    let log = member.log_text();
+    hosts.run(0, &format!("{} --env-file=etcd.conf", printed(&log, "--undo"))).unwrap();
+    hosts.cluster.restart(0);
+    assert_eq!(hosts.value(0).await, "later");
+}
+
+#[tokio::test]
+async fn restoring_one_snapshot_again_repeats_no_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let (restore, mut issued) = (hosts.save(), 0);
+    for is_undone in [false, true, false] {
+        let report = hosts.run(0, &restore).unwrap();
+        hosts.cluster.restart(0);
+        assert_eq!(hosts.value(0).await, "old");
+        assert!(hosts.revision(0).await > issued);
+        hosts.cluster.put(0, "key", "new").await;
+        issued = hosts.revision(0).await;
+        hosts.stop([0]);
+        if is_undone {
+            hosts.run(0, printed(&report, "--undo")).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn only_the_first_host_reads_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}/backups", dir.path().display());
+    let mut hosts = Hosts::start(dir.path(), 2, &[&format!("--backup-to={url}")]).await;
+    let before = hosts.revision(0).await;
+    hosts.cluster.put(0, "key", "mistake").await;
+    let list = format!("etcdutl backup history {url} key");
+    let is_written = async || ensure(hosts.run(0, &list).is_ok_and(|it| it.matches("PUT").count() == 2), "behind");
+    until(is_written, || format!("{:?}", hosts.run(0, &list))).await;
+    hosts.stop(0..2);
+    for (point, value) in [(String::new(), "mistake"), (format!("--to-revision={before}"), "old")] {
+        let report = hosts.run(1, &format!("{RECOVER} --from-backup={url} {point}")).unwrap();
+        assert_eq!(report.contains("--discard-newer"), !point.is_empty());
+        hosts.run(0, printed(&report, "rejoin")).unwrap();
+        (0..2).for_each(|index| hosts.cluster.restart(index));
+        assert_eq!(hosts.value(1).await, value);
+        wait_for_voters(&hosts.cluster, 2, 0).await;
+        hosts.stop(0..2);
+    }
+}
+
+#[tokio::test]
+async fn no_member_starts_on_half_exchanged_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let restore = hosts.save();
+    let report = hosts.run(0, &restore).unwrap();
+    // As if it had been killed before it installed the WAL.
+    let (data, staged) = (hosts.data(0).to_owned(), hosts.data(0).join("recovering"));
+    fs::create_dir_all(staged.join("member")).unwrap();
+    fs::rename(data.join("member/wal"), staged.join("member/wal")).unwrap();
+    fs::rename(data.join("before-recovery/recovery.json"), staged.join("recovery.json")).unwrap();
+    let mut member = hosts.cluster.specs[0].spawn();
+    assert!(!member.wait_for_exit(WAIT_TIMEOUT).success());
+    assert!(member.log_text().contains("Repeat that command"));
+    assert_eq!(hosts.run(0, &restore), Ok(report));
+    hosts.cluster.restart(0);
+    assert_eq!(hosts.value(0).await, "old");
+}
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn needs_mount_the_files_stay_on_their_volumes_and_get_the_members_owner() {
+    const USER: u32 = 4242;
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let restore = hosts.save();
+    let (snap, moved) = (hosts.data(0).join("member/snap"), dir.path().join("volume"));
+    fs::rename(&snap, &moved).unwrap();
+    fs::create_dir(&snap).unwrap();
+    chown(moved.join("db"), Some(USER), Some(USER)).unwrap();
+    let mounted = format!(
+        "unshare --mount sh -c 'mount --bind {} {} && {restore}'",
+        moved.display(),
+        snap.display()
+    );
+    hosts.run(0, &mounted).unwrap();
+    assert!(moved.join("before-recovery/db").exists());
+    for path in [
+        moved.join("db"),
+        hosts.data(0).join("member/ticket"),
+        hosts.data(0).join("member/wal"),
+    ] {
+        assert_eq!(path.metadata().unwrap().uid(), USER, "{path:?}");
+    }
+}
