@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use world::{DynDisk, OpenMode};
 
-use crate::shell::shell_path;
+use crate::remedy::Remedy;
 
 /// Of all records.
 pub(crate) const VERSION: u32 = 1;
@@ -31,8 +31,8 @@ pub(crate) enum Name {
 }
 
 impl Name {
-    pub(crate) fn removal_command(self, member_dir: &Path) -> String {
-        format!("rm -f -- {}", shell_path(&member_dir.join(self.path())))
+    pub(crate) fn removal_command(self, member_dir: &Path) -> Remedy<'static> {
+        Remedy::Delete(member_dir.join(self.path()))
     }
 
     fn path(self) -> &'static str {

@@ -12,18 +12,16 @@ mod lineage;
 mod machine;
 mod owner;
 mod recheck;
+mod remedy;
 mod removal;
 mod repair;
 mod scrub;
-mod shell;
 mod succession;
 mod survey;
 mod ticket;
 
 pub use admission::{Admissions, Admit};
-pub use bootstrap::assessment::{
-    Assessment, Base, Overview, Plan, Run, Source, accept_command, rollback_warning, unused_path,
-};
+pub use bootstrap::assessment::{Assessment, Base, Overview, Plan, Run, Source, rollback_warning, unused_path};
 pub use bootstrap::offline::OfflineApplier;
 pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
 pub use bootstrap::restore::{RestoredCluster, unfinished_log};
@@ -42,10 +40,10 @@ pub use machine::{
 };
 pub use owner::Owner;
 pub use recheck::{Recheck, RecheckStep};
+pub use remedy::{Remedy, shell_word};
 pub use removal::{Address, PROBE_INTERVAL, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, RemovalStep};
 pub use repair::{Evidence, Quarantine, REPEAT_WINDOW, RepairFiles};
 pub use scrub::{Scrub, ScrubProgress};
-pub use shell::shell_word;
 pub use succession::{LineageFiles, Observer, Suspect, Verdict};
 pub use survey::{Claim, ExistingCluster, Response, Status, reported_members, token_hash};
 pub use ticket::{Invitation, Ticket, TicketFile};

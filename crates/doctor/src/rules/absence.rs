@@ -1,5 +1,7 @@
 //! Members that are down, cut off or do not respond, and why.
 
+use lifecycle::Remedy;
+
 use api::pb::quorate::Event;
 
 use super::connections::{Fault, Port, fault};
@@ -176,11 +178,17 @@ fn how_to_replace(cluster: &Cluster<'_>, member: &Member<'_>, when: &str) -> Str
     if !is_dispensable(cluster, member) {
         String::new()
     } else if member.is_learner {
-        format!(" {when}, run `etcdctl member remove {id}`, and add it again with an empty data directory.")
+        format!(
+            " {when}, run `{}`, and add it again with an empty data directory.",
+            Remedy::Remove { member: id }
+        )
     } else {
         format!(
-            " {when}, keep a copy of its directory, and run `etcdctl member replace {id} --peer-urls={}`.",
-            urls_for_shell(&peer_urls(member))
+            " {when}, keep a copy of its directory, and run `{}`.",
+            Remedy::Replace {
+                member: id,
+                peer_urls: urls_for_shell(&peer_urls(member))
+            }
         )
     }
 }
@@ -209,7 +217,7 @@ fn down(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
         ""
     };
     let remove = if is_dispensable(cluster, member) && member.accepts_connections != Some(true) {
-        format!(" If its host is gone for good, run `etcdctl member remove {}`.", member.id)
+        format!(" If its host is gone for good, run `{}`.", Remedy::Remove { member: &member.id })
     } else {
         String::new()
     };
@@ -253,7 +261,10 @@ fn never_started(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
     );
     evidence.extend(failed_start(cluster, member));
     let advice = if cluster.serves_reads() {
-        format!("Start it with that peer URL. If it was added by mistake, run `etcdctl member remove {id}`.")
+        format!(
+            "Start it with that peer URL. If it was added by mistake, run `{}`.",
+            Remedy::Remove { member: id }
+        )
     } else if !cluster.has_formed() {
         "Start it with that peer URL and the same --initial-cluster.".to_owned()
     } else {

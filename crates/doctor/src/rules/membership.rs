@@ -1,5 +1,7 @@
 //! Quorum, the member list and elections.
 
+use lifecycle::Remedy;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::connections::{Port, fault};
@@ -109,11 +111,17 @@ pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
                 "Enough voters for a quorum have a running process. Read the finding member-waiting, and recover \
                  nothing unless it says so. Start any member that has no process."
             } else if is_never_started {
-                "Start the member that was added. If that is impossible, stop a survivor and run \
-                 `etcdutl recover --data-dir=DIR --dry-run` there: removing a member needs a quorum."
+                &format!(
+                    "Start the member that was added. If that is impossible, stop a survivor and run \
+                 `{}` there: removing a member needs a quorum.",
+                    Remedy::Examine
+                )
             } else {
-                "Start the absent members with their data directories, or restore the network to them. Only if you know \
-                 that their hosts or their data are lost, stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
+                &format!(
+                    "Start the absent members with their data directories, or restore the network to them. Only if you know \
+                 that their hosts or their data are lost, stop a survivor and run `{}` there.",
+                    Remedy::Examine
+                )
             },
         )
     } else if !cluster.has_leader() {
@@ -147,7 +155,8 @@ fn quorum_unreachable(cluster: &Cluster<'_>, unknown: &[&Member<'_>]) -> Finding
     let evidence = format!("The members that respond have no quorum. {reason}");
     let advice = format!(
         "{check} Recover nothing while they may be running: that would create a second cluster. If they are lost for good, \
-         stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
+         stop a survivor and run `{}` there.",
+        Remedy::Examine
     );
     let advice = if split::has_rival(cluster) { BESIDE_RIVAL } else { &advice };
     finding("quorum-unreachable", Severity::Critical, None, &evidence, advice)

@@ -1,5 +1,7 @@
 //! The state of a shadow trial. The other rules do not see a shadow, because its faults do not reach the cluster.
 
+use lifecycle::Remedy;
+
 use super::{Findings, finding};
 use crate::cluster::{Cluster, Member, State};
 use crate::metrics::{APPLIED, COMMITTED, COMPACT_REVISION, REVISION};
@@ -26,7 +28,7 @@ fn has_older_revision(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Option<bool
 
 fn describe(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Finding {
     let report = |id, severity, evidence: &str, advice: &str| finding(id, severity, Some(shadow), evidence, advice);
-    let remove = format!("`etcdctl member remove {}`", shadow.id);
+    let remove = format!("`{}`", Remedy::Remove { member: &shadow.id });
     let failed = |evidence: &str| {
         let advice = format!("Read its log, and start it again if the cause is gone. To end the trial, run {remove}.");
         report("shadow-failed", Severity::Warning, &format!("{evidence} {UNAFFECTED}"), &advice)
@@ -111,9 +113,9 @@ pub(super) fn promoted(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         };
         let evidence = format!("{sign} It counts towards the quorum, so its failure can stop the cluster.");
         let advice = format!(
-            "Keep it running. If it leads, move leadership away. Then run `etcdctl member remove {}`. Do not repeat \
+            "Keep it running. If it leads, move leadership away. Then run `{}`. Do not repeat \
              the trial if a program promotes learners here, as k3s and RKE2 do.",
-            voter.id
+            Remedy::Remove { member: &voter.id }
         );
         Some(finding("shadow-promoted", Severity::Warning, Some(voter), &evidence, &advice))
     };

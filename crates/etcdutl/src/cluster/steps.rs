@@ -69,14 +69,16 @@ pub(crate) fn after_add_host(directory: &Directory, host: &Host) -> String {
     format!(
         "1. Install Quorate on the host, and open {}.\n\
          2. Add it as a learner. The list that this prints must match the one in its etcd.conf:\n{}     \
-         etcdctl member add {} --learner --peer-urls={}\n\
+         {}\n\
          3. Append the settings that you have added on the other hosts to its etcd.conf, and start it:\n{}\
          4. Once it has caught up, promote it with the ID from step 2:\n     etcdctl member promote ID\n\
          5. Delete older copies of the other hosts' files, and tell those hosts that the cluster has grown:\n{}",
         open_ports(directory),
         load_admin(directory),
-        host.name,
-        shell_word(url(&host.address, directory.description.peer_port)),
+        lifecycle::Remedy::AddLearner {
+            name: &host.name,
+            peer_urls: &url(&host.address, directory.description.peer_port)
+        },
         copy_and_install(directory, [host]),
         copy_and_install(directory, directory.description.hosts.iter().filter(|other| *other != host))
     )

@@ -166,6 +166,9 @@ impl<'a> Sets<'a> {
     /// Completes an exchange that was interrupted, and deletes the new files of one that had not begun.
     pub(super) fn settle(&self) -> Result<(), Failure> {
         if let Some(pending) = self.read(STAGED)? {
+            // A killed command may not have synced it.
+            let path = self.config.recovery_plan();
+            self.disk.sync_name(&path).map_err(failed("sync", &path))?;
             self.complete(pending)?;
         }
         for dir in self.roots(STAGED).iter().filter(|dir| self.disk.exists(dir).unwrap_or(true)) {

@@ -13,7 +13,7 @@ mod undo;
 use std::net::TcpListener;
 
 use api::ClusterId;
-use lifecycle::{Assessment, Owner};
+use lifecycle::{Assessment, Owner, Remedy};
 use world::DynDisk;
 
 use self::exchange::{BEFORE, Record, STAGED, Sets};
@@ -94,6 +94,6 @@ impl<'a> Host<'a> {
     }
 
     fn undo_command(&self, cluster: ClusterId) -> String {
-        format!("etcdutl recover --undo={cluster}{}", self.settings.sources.words())
+        format!("{}{}", Remedy::Undo(cluster), self.settings.sources.words())
     }
 }

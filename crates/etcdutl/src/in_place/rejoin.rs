@@ -1,7 +1,7 @@
 //! `rejoin`: sets this host's data aside, and leaves the ticket with which its member joins a recovered cluster.
 
 use api::ClusterId;
-use lifecycle::{Invitation, TicketFile};
+use lifecycle::{Invitation, Remedy, TicketFile};
 use world::DynDisk;
 
 use super::exchange::Record;
@@ -34,12 +34,12 @@ pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Res
     let invitation = Invitation::new(cluster, request.peer_urls.clone());
     if !invitation.includes(&config.peer_urls) {
         let urls = config.peer_urls.join(",");
-        return Err(Failure::new(format!("the recovered cluster expects no member at {urls}")).advise(format!(
-            "Check that this is the right host. To add a new one, empty its data directory, and run `etcdctl member add \
-             {} --learner --peer-urls={}`",
-            shell_word(name),
-            shell_word(&urls)
-        )));
+        return Err(
+            Failure::new(format!("the recovered cluster expects no member at {urls}")).advise(format!(
+                "Check that this is the right host. To add a new one, empty its data directory, and run `{}`",
+                Remedy::AddLearner { name, peer_urls: &urls }
+            )),
+        );
     }
     if let Some(point) = request.recovered_to {
         host.check_nothing_more(point, request)?;
@@ -71,9 +71,10 @@ impl Host<'_> {
         let (cluster, words) = (request.cluster, self.settings.sources.words());
         Err(Failure::new(text).advise(format!(
             "Nothing was changed. To keep this data, stop the recovered members, and undo the recovery on their hosts \
-             (etcdutl recover --undo={cluster}). Then start the old members if they are a quorum, or recover here:\n  \
+             ({}). Then start the old members if they are a quorum, or recover here:\n  \
              etcdutl recover --in-place{words}\nTo give this data up instead:\n  \
              etcdutl rejoin --cluster-id={cluster} --peer-urls={} --discard-newer{words}",
+            Remedy::Undo(cluster),
             shell_word(request.peer_urls.join(","))
         )))
     }

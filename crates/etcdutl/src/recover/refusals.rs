@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use lifecycle::{Assessment, Config, Plan, accept_command};
+use lifecycle::{Assessment, Config, Plan, Remedy};
 use world::DynDisk;
 
 use super::choice::Choice;
@@ -143,8 +143,8 @@ pub(crate) fn intact_quorum(choice: &Choice, ours: &[&Assessment], has_rivals: b
     let voters = choice.state.members.values().filter(|member| !member.is_learner);
     let others = voters.filter(|member| !choice.intact.contains(&member.id()));
     let replace = others.map(|member| {
-        let urls = shell_word(member.peer_urls.join(","));
-        format!("\n  etcdctl member replace {} --peer-urls={urls}", shell_word(display_name(member)))
+        let (member, peer_urls) = (&display_name(member), &member.peer_urls.join(","));
+        format!("\n  {}", Remedy::Replace { member, peer_urls })
     });
     let replace: String = replace.collect();
     let then = if replace.is_empty() {
@@ -194,7 +194,7 @@ pub(crate) fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &s
          or accept the damaged data as valid:\n  {}{again}",
         path.display(),
         damaged.last.index,
-        accept_command(&damaged.owner.data_dir),
+        Remedy::Accept(&damaged.owner.data_dir),
     ))
 }
 

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use lifecycle::Remedy;
 use member::{Member, State};
 use world::DynDisk;
 
@@ -161,8 +162,8 @@ pub(crate) fn describe(file_commands: &[String], own: &Member, state: &State) ->
     );
     let others = state.members.values().filter(|member| member.id != own.id && !member.is_learner);
     let add = others.map(|member| {
-        let (name, urls) = (shell_word(display_name(member)), shell_word(member.peer_urls.join(",")));
-        format!("\n  etcdctl member add {name} --learner --peer-urls={urls}")
+        let (name, peer_urls) = (&display_name(member), &member.peer_urls.join(","));
+        format!("\n  {}", Remedy::AddLearner { name, peer_urls })
     });
     let add: String = add.collect();
     text += &fencing(own, state);

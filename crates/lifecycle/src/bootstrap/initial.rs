@@ -7,7 +7,7 @@ use member::Member;
 
 use super::assessment::without_data;
 use super::{Config, OpenError, refuse};
-use crate::shell::shell_word;
+use crate::remedy::Remedy;
 use crate::survey::{ExistingCluster, difference};
 
 /// The members of `--initial-cluster`, without IDs.
@@ -82,8 +82,11 @@ pub(super) fn check_restored_too(peer: MemberId, existing: &ExistingCluster, own
         "member {own} has already been bootstrapped: its data directory was restored from a snapshot, but the running \
          member {peer} knows it from before that. To restore the cluster, stop all members, and restore the same \
          snapshot for each. To keep the cluster's data instead, stop this member, move its data and WAL \
-         directories aside, run `etcdctl member replace {own} --peer-urls={}`, and start it with the settings that this prints",
-        shell_word(known.peer_urls.join(","))
+         directories aside, run `{}`, and start it with the settings that this prints",
+        Remedy::Replace {
+            member: &own.to_string(),
+            peer_urls: &known.peer_urls.join(",")
+        }
     ))
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use member::Member;
 
 use crate::bootstrap::{Config, derive_ids, is_late};
+use crate::remedy::{Remedy, shell_path};
 use crate::repair::{Obstacle, is_repeat};
-use crate::shell::shell_path;
 use crate::survey::ExistingCluster;
 
 /// What responds at the peer URL of another member of `--initial-cluster`.
@@ -119,9 +119,10 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
         "this member's data is unusable, and no running cluster responds".to_owned()
     } else if let Some(invitation) = &config.invitation {
         format!(
-            "the recovered cluster {id} does not respond; start its members. To give up joining it, stop this member, \
-             and run `etcdutl recover --undo={id}`",
-            id = invitation.cluster()
+            "the recovered cluster {} does not respond; start its members. To give up joining it, stop this member, \
+             and run `{}`",
+            invitation.cluster(),
+            Remedy::Undo(invitation.cluster())
         )
     } else if is_restored {
         "the other members were restored from a snapshot; restore it for this member too, or let them elect a leader"

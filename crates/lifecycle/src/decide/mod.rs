@@ -18,6 +18,7 @@ use std::time::Duration;
 use api::MemberId;
 
 use crate::files::Name;
+use crate::remedy::Remedy;
 use crate::succession::{Recovery, Rivals, Verdict};
 use crate::survey::{Claim, Response};
 
@@ -177,10 +178,10 @@ impl Succession {
             ),
             Spent::Recovery => format!(
                 "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, put \
-                 the original data back (after --in-place: `etcdutl recover --undo={}`), or move this directory aside and \
+                 the original data back (after --in-place: {}), or move this directory aside and \
                  replace the member (etcdctl member replace). To abandon it anyway, stop its members, and run `{}`; or \
                  {OVERRIDE}",
-                standing.owner.cluster,
+                Remedy::Undo(standing.owner.cluster),
                 Name::RefusedRecovery.removal_command(&standing.member_dir)
             ),
         };

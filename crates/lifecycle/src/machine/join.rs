@@ -21,8 +21,8 @@ use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response,
 use crate::bootstrap::{Config, OpenError};
 use crate::decide::as_etcd;
 use crate::decide::empty::{Answer, Data, Step, next_step};
+use crate::remedy::Remedy;
 use crate::repair::Quarantine;
-use crate::shell::shell_word;
 use crate::survey::ExistingCluster;
 use crate::ticket::Ticket;
 
@@ -194,7 +194,7 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
 
 /// The reason to wait if only an operator can admit this process.
 fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool) -> String {
-    let (name, word, urls) = (&config.name, shell_word(&config.name), shell_word(config.peer_urls.join(",")));
+    let (name, peer_urls) = (&config.name, &config.peer_urls.join(","));
     let is_unheard = |member: &Member| member.name == *name && !member.has_run() && !cluster.is_restored;
     if cluster.awaits(&config.peer_urls) || (!has_quorum && cluster.members.iter().any(is_unheard)) {
         return "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, \
@@ -203,17 +203,21 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool
             .to_owned();
     }
     let admission = if let Some(former) = cluster.members.iter().find(|member| member.name == *name) {
-        let command = if former.is_learner {
-            format!("remove {}", former.id())
+        let remedy = if former.is_learner {
+            Remedy::Remove {
+                member: &former.id().to_string(),
+            }
         } else {
-            format!("replace {word} --peer-urls={urls}")
+            Remedy::Replace { member: name, peer_urls }
         };
         format!(
-            "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run `etcdctl \
-             member {command}`"
+            "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run `{remedy}`"
         )
     } else {
-        format!("its cluster does not list it. To add it, run `etcdctl member add {word} --learner --peer-urls={urls}`")
+        format!(
+            "its cluster does not list it. To add it, run `{}`",
+            Remedy::AddLearner { name, peer_urls }
+        )
     };
     if has_quorum {
         return admission;

@@ -11,8 +11,8 @@ use crate::bootstrap::default_member::check_not_default_member;
 use crate::bootstrap::repair::quarantine_of;
 use crate::bootstrap::unsynced::open_keeping_cache;
 use crate::bootstrap::{CleanStop, Config, Note, OpenError, Opened, derive_ids, is_empty, refuse};
+use crate::remedy::shell_path;
 use crate::repair::Quarantine;
-use crate::shell::shell_path;
 use crate::ticket::Invitation;
 
 /// The result of a start that has not failed.

@@ -1,4 +1,4 @@
-use world::sim::{EIO, Fault, SimDisk};
+use world::sim::{Fault, SimDisk};
 
 use super::*;
 
@@ -47,11 +47,11 @@ fn an_interruption_at_any_point_loses_nothing_and_the_same_command_continues() {
     for (wal_dir, volumes) in layouts {
         let config = &config(wal_dir);
         let live = Set::of(config);
-        for call in 1.. {
+        for (call, loses_power) in (1..).flat_map(|call| [(call, false), (call, true)]) {
             let simulated = SimDisk::new();
             simulated.install_file(Path::new("/source"), b"22").unwrap();
             files(&live).iter().for_each(|path| simulated.install_file(path, b"1").unwrap());
-            simulated.fault_at(simulated.calls() + call, Fault::Errno(EIO));
+            simulated.fault_at(simulated.calls() + call, Fault::Kill);
             let disk = &simulated.dyn_disk();
             let sets = Sets { disk, config, volumes };
             let calls = simulated.calls();
@@ -59,6 +59,9 @@ fn an_interruption_at_any_point_loses_nothing_and_the_same_command_continues() {
             if simulated.calls() < calls + call {
                 break;
             }
+            let simulated = if loses_power { simulated.crash(call) } else { simulated.kill() };
+            let disk = &simulated.dyn_disk();
+            let sets = Sets { disk, config, volumes };
             let may_start = !disk.exists(&config.recovery_plan()).unwrap();
             let found = contents(disk, &live);
             assert!(!may_start || [[Some(1); 3], [Some(2); 3]].contains(&found), "{volumes:?} {call}");

@@ -7,15 +7,8 @@ use world::DynDisk;
 
 use super::Overview;
 use crate::bootstrap::{Config, OpenError};
+use crate::remedy::{Remedy, shell_path, shell_word};
 use crate::repair::{Evidence, Quarantine};
-use crate::shell::{shell_path, shell_word};
-
-/// Makes a stopped member, and the tools, take the database as it is.
-pub fn accept_command(data_dir: &Path) -> String {
-    let [checksums, quarantine] =
-        ["member/checksums", "member/quarantine"].map(|name| shell_path(&data_dir.join(name)));
-    format!("rm -f {checksums} {quarantine}")
-}
 
 /// `path`, with a number if that name is taken.
 pub fn unused_path(disk: &DynDisk, path: &Path) -> PathBuf {
@@ -30,13 +23,11 @@ pub fn unused_path(disk: &DynDisk, path: &Path) -> PathBuf {
         .expect("the range is unbounded")
 }
 
-fn recover_command(config: &Config) -> String {
-    let wal_dir = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir={}", shell_path(dir)));
-    format!(
-        "etcdutl recover --data-dir={}{}",
-        shell_path(&config.data_dir),
-        wal_dir.unwrap_or_default()
-    )
+fn recover_command(config: &Config) -> Remedy<'_> {
+    Remedy::Recover {
+        data_dir: &config.data_dir,
+        wal_dir: config.wal_dir.as_deref(),
+    }
 }
 
 /// What the operator can do for a member that cannot repair itself. `running_in` is its quarantine, if it runs.
@@ -51,7 +42,7 @@ pub(crate) fn quarantine_advice(config: &Config, running_in: Option<&Quarantine>
             ". If the database was edited on purpose, as with bbolt surgery, accept it as it is, including any corrupt \
              value: stop this member, run `{}`, and start it. If no quorum of undamaged members is left, stop all \
              members, and run `{}`, with --compare for each other member's data directory",
-            accept_command(&config.data_dir),
+            Remedy::Accept(&config.data_dir),
             recover_command(config)
         );
     }
@@ -61,11 +52,13 @@ pub(crate) fn quarantine_advice(config: &Config, running_in: Option<&Quarantine>
 /// For a member that has run, and whose data directory is empty.
 pub(crate) fn without_data(own: &Member) -> String {
     format!(
-        "Put the directory back if it still exists. Otherwise, if the other members have a quorum, run `etcdctl member \
-         replace {} --peer-urls={}`, and start this member with the settings that it prints. If they have none, stop \
-         them, and use etcdutl recover on their data",
-        own.id(),
-        shell_word(own.peer_urls.join(","))
+        "Put the directory back if it still exists. Otherwise, if the other members have a quorum, run `{}`, and \
+         start this member with the settings that it prints. If they have none, stop them, and use etcdutl recover on \
+         their data",
+        Remedy::Replace {
+            member: &own.id().to_string(),
+            peer_urls: &own.peer_urls.join(",")
+        }
     )
 }
 
@@ -76,7 +69,7 @@ impl Overview {
         if error.contradicts_checksums() {
             text += &format!(
                 ". If the database was edited on purpose, as with bbolt surgery, accept it instead: run `{}`, and start again",
-                accept_command(&self.config.data_dir)
+                Remedy::Accept(&self.config.data_dir)
             );
         }
         text
@@ -97,7 +90,7 @@ impl Overview {
 
     fn recover_command(&self, disk: &DynDisk, backup: Option<&str>) -> String {
         let config = &self.config;
-        let mut command = recover_command(config);
+        let mut command = recover_command(config).to_string();
         if let Some(dir) = config.wal_dir.as_ref().filter(|dir| !disk.exists(dir).unwrap_or(true)) {
             command = format!("mkdir -p {} && {command}", shell_path(dir));
         }
@@ -120,8 +113,10 @@ impl Overview {
             let lost = shell_path(&unused_path(disk, &dir.join("lost")));
             steps.push(format!("mkdir {lost} && mv {}/*.wal {lost}", shell_path(dir)));
         }
-        let (name, urls) = (shell_word(&config.name), shell_word(config.peer_urls.join(",")));
-        let replace = format!("etcdctl member replace {name} --peer-urls={urls}");
+        let replace = Remedy::Replace {
+            member: &config.name,
+            peer_urls: &config.peer_urls.join(","),
+        };
         // The files stay in place unless the cluster can replace this member.
         format!("{replace} --dry-run && {} && {replace}", steps.join(" && "))
     }

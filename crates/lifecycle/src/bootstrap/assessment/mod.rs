@@ -25,7 +25,7 @@ use super::{Config, OpenError, damage, force, v2, wal_scan};
 use crate::files::{Name, SideFile};
 use crate::repair::Evidence;
 
-pub use advice::{accept_command, unused_path};
+pub use advice::unused_path;
 pub(crate) use advice::{quarantine_advice, without_data};
 pub use base::{Base, Source};
 pub use log::Run;
