@@ -180,8 +180,9 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- if $beyond }}
 {{- fail (printf "the claims %s are left from a larger cluster. Install with replicas=%d, with placement.oneMemberPerNode=false on too few nodes, and then scale down. Or install with the replicas that the cluster last had, and delete only the claims beyond those. If it never had a quorum, delete all of its claims" (join ", " $beyond) (add $size (sub 1 (mod $size 2)))) }}
 {{- end }}
-{{- /* The record is what prevents the founding. This refusal only spares the user a wait for pods that never get ready. */}}
-{{- if and (lookup "v1" "ConfigMap" .Release.Namespace .Facts.record) (not (or $hasClaim $restores .Values.safety.force)) }}
+{{- /* The record prevents the founding. This refusal only spares the user a wait for pods that never get ready. */}}
+{{- $record := lookup "v1" "ConfigMap" .Release.Namespace .Facts.record }}
+{{- if and $record (not (or $hasClaim $restores .Values.safety.force)) }}
 {{- fail (printf "the cluster %s was founded before, and its claims are gone, so the members would wait for their data. Set restore.from to restore it, or safety.force=true once if the new claims will bind to its old volumes. To begin again with an empty cluster, run: kubectl --namespace %s delete configmap %s" .Facts.fullname .Release.Namespace .Facts.record) }}
 {{- end }}
 {{- end }}

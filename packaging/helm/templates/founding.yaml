@@ -40,7 +40,8 @@ spec:
       labels: {{ merge $pod.labels $selector | toJson }}
       annotations: {{ toJson $pod.annotations }}
     spec:
-      {{- omit (include "quorate.pod" . | fromYaml) "serviceAccountName" "automountServiceAccountToken" | toYaml | nindent 6 }}
+      {{- $shared := include "quorate.pod" . | fromYaml }}
+      {{- omit $shared "serviceAccountName" "automountServiceAccountToken" | toYaml | nindent 6 }}
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
       # As process 1, the step ignores SIGTERM. It has nothing to finish.

@@ -197,7 +197,8 @@ def upgrade(lab, cache, references):
     first.run(f"helm install store previous --values values.yaml --set {old_image} --wait")
 
     def names():
-        return {kind: set(store.objects(kind)) - {"store-founded"} for kind in ("services", "statefulsets", "configmaps", "pdb")}
+        kinds = ("services", "statefulsets", "configmaps", "pdb")
+        return {kind: set(store.objects(kind)) - {"store-founded"} for kind in kinds}
 
     before, load = (names(), store.claims(), store.certificates(), store.voters(3)), Load(lab, store)
     with load.watching("upgrade from the previous chart", max_failures=3):

@@ -24,7 +24,8 @@ def founding(lab, cache, _):
     first = make_cluster(lab, cache)
     store = Release(first, safety={"stopWaitSeconds": 0})
     first.run("kubectl cordon n3; helm install store packaging/helm --values values.yaml")
-    until("the step's log", lambda: "Waiting for a ready" in first.run("kubectl logs deployment/store-founding", check=False))
+    logs = "kubectl logs deployment/store-founding"
+    until("the step's log", lambda: "Waiting for a ready" in first.run(logs, check=False))
     assert "store-founded" not in store.objects("configmaps")
     first.run("kubectl uncordon n3")
     ids, record = store.voters(3), store.await_record()

@@ -92,7 +92,8 @@ def password(lab, cache, references):
     store.refused_upgrade(f"--set recover.claim=data-store-0,{without_login}", "earlier cluster had authentication on")
 
     store.uninstall()
-    first.run("kubectl delete pod store-test; kubectl create secret generic password --from-literal=etcd-root-password=secret")
+    first.run("kubectl delete pod store-test")
+    first.run("kubectl create secret generic password --from-literal=etcd-root-password=secret")
     store.delete_data()
     make_secret(first, "peers", "peer-ca", "peer")
     tls = {"clients": False, "existingSecrets": {"peer": "peers"}, "secretKeys": {"cert": "cert.pem", "key": "key.pem", "ca": "ca.pem"}}

@@ -32,7 +32,7 @@ def local_volume(host, number):
 async def serve_api_service(host):
     """The lab has no kube-proxy, so the switch forwards the address at which pods expect the API server."""
     run("ip", "address", "add", API_SERVICE, "dev", "lo")
-    server = await asyncio.start_server(lambda reader, writer: relay(reader, writer, host.address, 6443), API_SERVICE, 443)
+    server = await asyncio.start_server(lambda *streams: relay(*streams, host.address, 6443), API_SERVICE, 443)
     await server.serve_forever()
 
 
