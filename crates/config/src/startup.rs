@@ -178,6 +178,7 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
         match name.to_str() {
             Some("member") => member = true,
             Some("proxy") => proxy = true,
+            Some(name) if ["before-recovery", "undone-recovery"].iter().any(|kept| name.starts_with(kept)) => {}
             _ => log::warn(
                 "found invalid file under data directory",
                 &[

@@ -102,7 +102,7 @@ async fn one_command_on_each_host_recovers_the_cluster_and_one_undoes_that() {
     hosts.stop(0..3);
     fs::remove_dir_all(hosts.data(2)).unwrap();
     let report = hosts.run(0, RECOVER).unwrap();
-    assert_eq!(hosts.run(0, RECOVER), Ok(report.clone()));
+    assert!(hosts.run(0, RECOVER).unwrap().ends_with(&report));
     let (rejoin, undo) = (printed(&report, "rejoin"), printed(&report, "--undo"));
     for index in [1, 2] {
         hosts.run(index, rejoin).unwrap();
@@ -140,6 +140,10 @@ async fn a_host_with_newer_data_refuses_to_rejoin_and_says_how_to_keep_it() {
     hosts.cluster.put(1, "key", "missed").await;
     hosts.stop([1, 2]);
     let report = hosts.run(0, RECOVER).unwrap();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "first").await;
+    let issued = hosts.revision(0).await;
+    hosts.stop([0]);
     let refusal = hosts.run(1, printed(&report, "rejoin")).unwrap_err();
     assert!(refusal.contains("has newer data"), "{refusal}");
     hosts.run(2, printed(&refusal, "--discard-newer")).unwrap();
@@ -152,6 +156,7 @@ async fn a_host_with_newer_data_refuses_to_rejoin_and_says_how_to_keep_it() {
         hosts.cluster.restart(index);
     }
     assert_eq!(hosts.value(0).await, "missed");
+    assert!(hosts.revision(1).await > issued);
 }
 
 #[tokio::test]
@@ -204,6 +209,10 @@ async fn only_a_deliberate_return_gives_up_the_newer_data_of_other_hosts() {
     let report = hosts.run(2, &restore).unwrap();
     assert!(hosts.run(1, printed(&report, "rejoin")).unwrap_err().contains("has newer data"));
 
+    hosts.run(0, &restore).unwrap();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "another mistake").await;
+    hosts.stop([0]);
     let report = hosts.run(0, &restore).unwrap();
     hosts.run(1, printed(&report, "rejoin")).unwrap();
     (0..2).for_each(|index| hosts.cluster.restart(index));
@@ -259,6 +268,16 @@ async fn only_the_first_host_reads_the_backup() {
     let is_written = async || ensure(hosts.run(0, &list).is_ok_and(|it| it.matches("PUT").count() == 2), "behind");
     until(is_written, || format!("{:?}", hosts.run(0, &list))).await;
     hosts.stop(0..2);
+    // A host without data takes the later entries of another's WAL.
+    let (copy, wal) = (hosts.data(0).with_extension("copy"), hosts.data(0).join("member/wal"));
+    fs::rename(hosts.data(0), &copy).unwrap();
+    fs::create_dir(hosts.data(0)).unwrap();
+    let report = hosts
+        .run(0, &format!("{RECOVER} --from-backup={url} --compare={}", copy.display()))
+        .unwrap();
+    assert!(report.contains("The backup and the WALs reach") && wal.exists(), "{report}");
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    fs::rename(copy, hosts.data(0)).unwrap();
     for (point, value) in [(String::new(), "mistake"), (format!("--to-revision={before}"), "old")] {
         let report = hosts.run(1, &format!("{RECOVER} --from-backup={url} {point}")).unwrap();
         assert_eq!(report.contains("--discard-newer"), !point.is_empty());
@@ -271,6 +290,24 @@ async fn only_the_first_host_reads_the_backup() {
 }
 
 #[tokio::test]
+async fn settings_that_are_incomplete_or_still_force_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let restore = hosts.save();
+    let forcing = hosts.run(0, &format!("{restore} -- --force-new-cluster")).unwrap_err();
+    assert!(forcing.contains("have --force-new-cluster"), "{forcing}");
+    let other = "-- --name=other --initial-advertise-peer-urls=http://localhost:1";
+    fs::write(
+        dir.path().join("host0/etcd.conf"),
+        format!("ETCD_DATA_DIR={}", hosts.data(0).display()),
+    )
+    .unwrap();
+    let listen = format!("--listen-peer-urls=http://127.0.0.1:{}", hosts.cluster.specs[0].peer_port);
+    let refusal = hosts.run(0, &format!("{restore} {other} {listen}")).unwrap_err();
+    assert!(refusal.contains("the data is that of m0"), "{refusal}");
+}
+
+#[tokio::test]
 async fn no_member_starts_on_half_exchanged_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
@@ -278,13 +315,13 @@ async fn no_member_starts_on_half_exchanged_files() {
     let report = hosts.run(0, &restore).unwrap();
     // As if it had been killed before it installed the WAL.
     let (data, staged) = (hosts.data(0).to_owned(), hosts.data(0).join("recovering"));
-    fs::create_dir_all(staged.join("member")).unwrap();
+    fs::create_dir_all(staged.join("member/snap")).unwrap();
     fs::rename(data.join("member/wal"), staged.join("member/wal")).unwrap();
     fs::rename(data.join("before-recovery/recovery.json"), staged.join("recovery.json")).unwrap();
     let mut member = hosts.cluster.specs[0].spawn();
     assert!(!member.wait_for_exit(WAIT_TIMEOUT).success());
     assert!(member.log_text().contains("Repeat that command"));
-    assert_eq!(hosts.run(0, &restore), Ok(report));
+    assert!(hosts.run(0, &restore).unwrap().ends_with(&report));
     hosts.cluster.restart(0);
     assert_eq!(hosts.value(0).await, "old");
 }

@@ -10,7 +10,7 @@ use super::backups::{self, IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
 use super::{Run, disk, path};
 use crate::in_place::{self, Data, Rejoin, Sources};
 use crate::recover::{self, Recover, RecoverOptions};
-use crate::{Failure, log};
+use crate::{Failure, Until, log};
 
 const ENV_FILE: Flag = Flag::new(
     "env-file",
@@ -188,10 +188,13 @@ fn data(flags: &Values) -> Result<Data, Failure> {
     match flags.text("from-backup") {
         "" if flags.given("from-backup") => Err(Failure::arguments("--from-backup needs a backup's URL")),
         "" => reject(flags, &["to-revision", "to-time", "to-index"], "needs --from-backup").map(|()| Data::Directories),
-        url => Ok(Data::Backup {
-            url: backups::url(url.as_ref(), flags),
-            until: backups::until(flags)?,
-        }),
+        url => {
+            let (url, until) = (backups::url(url.as_ref(), flags), backups::until(flags)?);
+            if until != Until::Newest {
+                reject(flags, &OF_DIRECTORIES, "cannot be combined with a restore point")?;
+            }
+            Ok(Data::Backup { url, until })
+        }
     }
 }
 

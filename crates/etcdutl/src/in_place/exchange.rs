@@ -169,6 +169,7 @@ impl<'a> Sets<'a> {
             // A killed command may not have synced it.
             let path = self.config.recovery_plan();
             self.disk.sync_name(&path).map_err(failed("sync", &path))?;
+            self.check_whole(&pending.installed)?;
             self.complete(pending)?;
         }
         for dir in self.roots(STAGED).iter().filter(|dir| self.disk.exists(dir).unwrap_or(true)) {
@@ -180,8 +181,8 @@ impl<'a> Sets<'a> {
     /// Copies the data directory in [`Config::recovery_dir`] to the volumes on which it will be used.
     pub(super) fn spread(&self) -> Result<(), Failure> {
         let (built, staged) = (Set::of(&Config::single("", self.config.recovery_dir(), "", "")), self.named(STAGED));
+        staged.dirs().into_iter().try_for_each(|dir| self.create(dir))?;
         for (from, to) in built.dirs().into_iter().zip(staged.dirs()).rev().filter(|(from, to)| from != to) {
-            self.create(to)?;
             for name in self.names(from)?.iter().filter(|name| built.owns(from, name)) {
                 self.copy(&from.join(name), &to.join(name)).map_err(failed("write", to))?;
             }
@@ -219,8 +220,24 @@ impl<'a> Sets<'a> {
 
     pub(super) fn exchange(&self, record: Record) -> Result<(), Failure> {
         let record = Record { version: 1, ..record };
+        self.check_whole(&record.installed)?;
         self.write(&record)?;
         self.complete(record)
+    }
+
+    /// A set has all its directories, even empty ones, until it is installed.
+    fn check_whole(&self, name: &str) -> Result<(), Failure> {
+        match self
+            .named(name)
+            .dirs()
+            .into_iter()
+            .find(|dir| !self.disk.exists(dir).unwrap_or(false))
+        {
+            Some(dir) => Err(Failure::new(format!("{} is missing", dir.display())).advise(
+                "Mount the member's volumes, and repeat this command. If that directory is lost, create it empty",
+            )),
+            None => Ok(()),
+        }
     }
 
     fn write(&self, record: &Record) -> Result<(), Failure> {

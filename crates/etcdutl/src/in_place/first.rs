@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use api::ClusterId;
-use lifecycle::{Assessment, Invitation, Lineage, LineageFiles, Owner, Predecessor, TicketFile};
+use lifecycle::{
+    Assessment, Config, Invitation, Lineage, LineageFiles, Overview, Owner, Predecessor, Remedy, TicketFile,
+};
 use member::{Member, State};
 use world::DynDisk;
 
@@ -16,6 +18,8 @@ use crate::print::shell_word;
 use crate::recover::{self, Built, InPlace, Recover, RecoverOptions, display_name, from_backup};
 use crate::restore::{self, Restore, Until};
 use crate::{Failure, files};
+
+const REPEATED: &str = "This recovery is already complete. To repeat it with changed data, undo it first.\n";
 
 /// What the new cluster begins with.
 #[derive(Clone, Debug)]
@@ -55,14 +59,18 @@ pub(crate) fn recover(
     let settings = Settings::read(sources)?;
     let (host, config) = (Host::open(disk, &settings)?, &settings.member);
     let (records, found) = (host.sets.records()?, host.assess());
-    let asked = crc32c::crc32c(format!("{data:?} {:?} {}", request.compare, request.bump_revision).as_bytes());
+    settings.check_unforced()?;
+    let warning = found
+        .as_ref()
+        .map_or(Ok(String::new()), |found| check_identity(config, &found.overview))?;
+    let asked = checksum(data, &request);
     // A second recovery would void the command that the other hosts were given.
     let is_unstarted = found
         .as_ref()
         .is_ok_and(|found| found.is_intact() && found.overview.log.last.term <= 1);
     let is_same = |record: &&Record| Some(ClusterId(record.cluster)) == host.cluster() && record.request == asked;
     if let Some(earlier) = records.iter().find(is_same).filter(|_| is_unstarted) {
-        return Ok(earlier.report.clone());
+        return Ok(format!("{REPEATED}{}", earlier.report));
     }
     let databases = records.iter().map(|record| host.sets.named(&record.kept).snap.join("db"));
     let stored = databases
@@ -86,14 +94,48 @@ pub(crate) fn recover(
         in_place: Some(in_place.clone()),
         ..options
     };
-    let staged = match data {
+    let mut staged = match data {
         Data::Directories => Staged::of(recover::from_directories(disk, &request, &options, logger)?),
-        Data::Backup { url, until: Until::Newest } if is_backup_of(host.cluster(), url, logger)? => {
+        Data::Backup { url, until: Until::Newest }
+            if !request.compare.is_empty() || is_backup_of(host.cluster(), url, logger)? =>
+        {
             Staged::of(from_backup::recover(disk, &request, &options, url, logger)?)
         }
         _ => host.restore(data, &in_place, request.bump_revision, found.ok().as_ref(), logger)?,
     };
+    staged.report += &warning;
     host.invite(staged, asked)
+}
+
+/// Stands for the data that a command asks for.
+fn checksum(data: &Data, request: &Recover) -> u32 {
+    let file = match data {
+        Data::Snapshot { path, .. } => path.metadata().ok().map(|found| (found.len(), found.modified().ok())),
+        _ => None,
+    };
+    crc32c::crc32c(format!("{data:?} {file:?} {:?} {}", request.compare, request.bump_revision).as_bytes())
+}
+
+/// The recovered member gets its name and addresses from the settings, so they must be complete. Returns any warning.
+fn check_identity(config: &Config, found: &Overview) -> Result<String, Failure> {
+    let stored = found.member().and_then(|id| found.members.members.get(&id.0));
+    let Some(stored) = stored.filter(|it| it.is_started() && it.peer_urls != config.peer_urls) else {
+        return Ok(String::new());
+    };
+    let (old, new) = (stored.peer_urls.join(","), config.peer_urls.join(","));
+    if stored.name == config.name || stored.peer_urls.iter().any(|url| config.peer_urls.contains(url)) {
+        return Ok(format!(
+            "Warning: this member's peer URLs were {old}, and are now {new}, as its settings say.\n"
+        ));
+    }
+    let text = format!(
+        "the settings describe {} at {new}, but the data is that of {} at {old}",
+        config.name, stored.name
+    );
+    Err(Failure::new(text).advise(
+        "Give all of the member's settings. If the data is a copy from another host, move it out of the data directory, \
+         and name it with --compare",
+    ))
 }
 
 /// If so, the WAL may have writes that the backup lacks.
@@ -162,7 +204,7 @@ impl Host<'_> {
             self.record_lineage(latest, predecessors.collect())?;
         }
         let is_behind = found.is_some_and(|found| source.point.compare(found) == Comparison::Newer);
-        let is_deliberate = is_behind || until != Until::Newest;
+        let is_deliberate = (is_behind && matches!(data, Data::Snapshot { .. })) || until != Until::Newest;
         let revision = source.point.revision;
         Ok(Staged {
             report: format!("Possible data loss: every write after revision {revision} of the old cluster.\n"),
@@ -201,8 +243,29 @@ impl Host<'_> {
         others.map(member).collect()
     }
 
-    fn invite(&self, staged: Staged, request: u32) -> Result<String, Failure> {
+    /// The hosts that an earlier recovery has invited, and that are not among `listed`. Their data is still that of the
+    /// cluster before it.
+    fn still_invited(&self, listed: &[Member]) -> Vec<Member> {
+        let config = &self.settings.member;
+        let mut urls = config
+            .ticket_file(self.disk)
+            .invitation()
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+            .peer_urls;
+        urls.retain(|url| !config.peer_urls.contains(url) && !listed.iter().any(|it| it.peer_urls.contains(url)));
+        let member = |url: String| Member {
+            name: url.clone(),
+            peer_urls: vec![url],
+            ..Member::default()
+        };
+        urls.into_iter().map(member).collect()
+    }
+
+    fn invite(&self, mut staged: Staged, request: u32) -> Result<String, Failure> {
         let (config, cluster) = (&self.settings.member, self.staged_owner()?.cluster);
+        staged.others.extend(self.still_invited(&staged.others));
         let others = staged.others.iter().flat_map(|member| &member.peer_urls);
         let others = others.filter(|url| !config.peer_urls.contains(url));
         let peer_urls: Vec<String> = config.peer_urls.iter().chain(others).cloned().collect();
@@ -210,6 +273,10 @@ impl Host<'_> {
         let invited = TicketFile::new(self.disk, &dir).write(&Invitation::new(cluster, peer_urls.clone()));
         invited.map_err(files::write_failure(&dir))?;
         let revision = restore::revision_of(self.disk, &dir.join("snap/db")).unwrap_or(0);
+        staged.point = staged.point.map(|point| Point {
+            first_revision: revision,
+            ..point
+        });
         let rejoin = self.rejoin_advice(&staged, cluster, &peer_urls);
         let record = Record {
             cluster: cluster.0,
@@ -221,12 +288,18 @@ impl Host<'_> {
         self.install(record, |kept| {
             format!(
                 "{}\nRecovered {} in {}, as cluster {cluster} at revision {revision}. {kept}\n{}\n{rejoin}To undo the \
-                 recovery, stop all members, and run `{}` on each host.\n",
+                 recovery, stop all members, and run `{}{}` on each host{}.\n",
                 staged.report,
                 config.name,
                 config.data_dir.display(),
                 self.start_advice(),
-                self.undo_command(cluster)
+                Remedy::Undo(cluster),
+                self.settings.sources.file_words(),
+                if self.settings.sources.flags.is_empty() {
+                    ""
+                } else {
+                    ", followed by -- and that member's flags"
+                }
             )
         })
     }

@@ -13,7 +13,7 @@ mod undo;
 use std::net::TcpListener;
 
 use api::ClusterId;
-use lifecycle::{Assessment, Owner, Remedy};
+use lifecycle::{Assessment, Owner};
 use world::DynDisk;
 
 use self::exchange::{BEFORE, Record, STAGED, Sets};
@@ -91,9 +91,5 @@ impl<'a> Host<'a> {
             true => "Start this member (systemctl start etcd).",
             false => "Start this member with its usual settings.",
         }
-    }
-
-    fn undo_command(&self, cluster: ClusterId) -> String {
-        format!("{}{}", Remedy::Undo(cluster), self.settings.sources.words())
     }
 }

@@ -15,6 +15,8 @@ pub(crate) struct Point {
     pub index: u64,
     /// A force keeps the cluster ID and reuses indexes, but raises the revision.
     pub revision: i64,
+    /// That of the recovered cluster.
+    pub first_revision: i64,
 }
 
 /// What a host holds, compared with a [`Point`].
@@ -53,7 +55,11 @@ impl Point {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}/{}", self.cluster, self.term, self.index, self.revision)
+        write!(
+            f,
+            "{}/{}/{}/{}/{}",
+            self.cluster, self.term, self.index, self.revision, self.first_revision
+        )
     }
 }
 
@@ -61,7 +67,7 @@ impl FromStr for Point {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Point, ()> {
-        let [cluster, term, index, revision] = text.split('/').collect::<Vec<_>>()[..] else {
+        let [cluster, term, index, revision, first_revision] = text.split('/').collect::<Vec<_>>()[..] else {
             return Err(());
         };
         Ok(Point {
@@ -69,6 +75,7 @@ impl FromStr for Point {
             term: term.parse().map_err(drop)?,
             index: index.parse().map_err(drop)?,
             revision: revision.parse().map_err(drop)?,
+            first_revision: first_revision.parse().map_err(drop)?,
         })
     }
 }

@@ -31,18 +31,19 @@ pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Res
             "{name} already belongs to cluster {cluster}, or is about to join it. {start}\n"
         ));
     }
+    settings.check_unforced()?;
+    if let Some(point) = request.recovered_to {
+        host.check_nothing_more(point, request)?;
+    }
     let invitation = Invitation::new(cluster, request.peer_urls.clone());
     if !invitation.includes(&config.peer_urls) {
         let urls = config.peer_urls.join(",");
         return Err(
             Failure::new(format!("the recovered cluster expects no member at {urls}")).advise(format!(
-                "Check that this is the right host. To add a new one, empty its data directory, and run `{}`",
+                "Check that this is the right host. To add a new one, move its data aside, and run `{}`",
                 Remedy::AddLearner { name, peer_urls: &urls }
             )),
         );
-    }
-    if let Some(point) = request.recovered_to {
-        host.check_nothing_more(point, request)?;
     }
     let dir = config.recovery_dir().join("member");
     disk.create_dir_durably(&dir, 0o700)
@@ -69,10 +70,15 @@ impl Host<'_> {
             Err(failure) => format!("this host may have newer data than the recovery used: {}", failure.text),
         };
         let (cluster, words) = (request.cluster, self.settings.sources.words());
+        // The recovered cluster may have issued revisions already.
+        let bump = point
+            .first_revision
+            .abs_diff(point.revision)
+            .saturating_add(lifecycle::REVISION_BUMP);
         Err(Failure::new(text).advise(format!(
             "Nothing was changed. To keep this data, stop the recovered members, and undo the recovery on their hosts \
              ({}). Then start the old members if they are a quorum, or recover here:\n  \
-             etcdutl recover --in-place{words}\nTo give this data up instead:\n  \
+             etcdutl recover --in-place --bump-revision={bump}{words}\nTo give this data up instead:\n  \
              etcdutl rejoin --cluster-id={cluster} --peer-urls={} --discard-newer{words}",
             Remedy::Undo(cluster),
             shell_word(request.peer_urls.join(","))

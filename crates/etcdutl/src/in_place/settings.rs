@@ -126,6 +126,15 @@ impl Settings {
         Ok(held)
     }
 
+    /// The record that the flag is spent would stay with the old files, and a recovered cluster passes through two voters.
+    pub(super) fn check_unforced(&self) -> Result<(), Failure> {
+        match self.server.force_new_cluster {
+            true => Err(Failure::new("the member's settings have --force-new-cluster")
+                .advise("Remove it, and repeat this command")),
+            false => Ok(()),
+        }
+    }
+
     /// The user and the group that run the member, if anything shows them.
     pub(super) fn owner(&self) -> Option<(u32, u32)> {
         let of = |path: PathBuf| std::fs::metadata(path).ok().map(|found| (found.uid(), found.gid()));

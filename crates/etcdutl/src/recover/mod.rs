@@ -271,7 +271,7 @@ fn point_of(plan: &Plan, cluster: Option<ClusterId>) -> Point {
         cluster: cluster.or(plan.base.origin.map(|origin| origin.cluster)).unwrap_or_default(),
         term: if plan.legs.is_empty() { 0 } else { plan.last.term },
         index: plan.last.index,
-        revision: 0,
+        ..Point::default()
     }
 }
 

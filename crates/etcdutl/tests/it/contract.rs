@@ -42,6 +42,7 @@ const OWN_COMMANDS: &[&str] = &[
     "etcdutl cluster",
     "etcdutl disk-test",
     "etcdutl recover",
+    "etcdutl rejoin",
     "etcdutl snapshot usage",
 ];
 const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];

@@ -15,9 +15,9 @@ pub(crate) enum Step {
     Refuse(String),
 }
 
-/// `responses` are those of the other members of `--initial-cluster`. `is_late` says that a quorum has had the time to
-/// form.
-pub(crate) fn next_step(config: &Config, responses: &[Response], is_late: bool) -> Step {
+/// `responses` are those of the other members of `--initial-cluster`. `is_slow` says that another has timed out, and
+/// `is_late` that they have had the time to respond and to elect a leader.
+pub(crate) fn next_step(config: &Config, responses: &[Response], is_slow: bool, is_late: bool) -> Step {
     let refuse = |reason| Step::Refuse(format!("cannot fetch cluster info from peer urls: {reason}"));
     let known = responses
         .iter()
@@ -32,6 +32,7 @@ pub(crate) fn next_step(config: &Config, responses: &[Response], is_late: bool) 
     });
     let Some((cluster, is_current)) = best else {
         return match config.join_existing {
+            true if is_slow && !is_late => Step::Wait("the other members have not responded yet".to_owned()),
             true => refuse("could not retrieve cluster information from the given URLs"),
             false => Step::Start(None),
         };
@@ -99,6 +100,7 @@ mod tests {
         match next_step(
             &config,
             &Vec::from_iter(peers.split_whitespace().map(respond)),
+            flags.contains("slow"),
             flags.contains("late"),
         ) {
             Step::Start(None) => "start alone".to_owned(),
@@ -114,6 +116,8 @@ mod tests {
             ("new", "", "start alone"),
             ("new", "- i r", "start, has run: true"),
             ("existing", "", "could not retrieve cluster information"),
+            ("existing slow", "", "wait"),
+            ("existing slow late", "", "could not retrieve cluster information"),
             ("existing", "-", "failed to get raft cluster member(s)"),
             ("existing", "- v", "start"),
             ("existing", "i", "wait"),

@@ -277,6 +277,7 @@ pub struct Failure {
     pub reason: String,
     /// Its certificate is valid, but this member's settings do not allow its name. No cluster can have both.
     pub is_excluded: bool,
+    pub has_timed_out: bool,
 }
 
 /// A verified copy that a donor holds ready.

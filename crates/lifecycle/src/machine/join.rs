@@ -29,6 +29,8 @@ use crate::ticket::Ticket;
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that lists this one tries to connect three times meanwhile. Every first start takes this long.
 const LISTENING_TIME: Duration = Duration::from_millis(300);
+/// How long etcd waits for a peer before it gives up joining.
+const ETCD_JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Listing an object store can cost money, and its result seldom changes.
 const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -331,8 +333,9 @@ impl Lifecycle {
     }
 
     fn decide_as_etcd(&mut self, join: Box<Join>, survey: &Survey) -> Action {
-        let is_late = self.now >= join.began + self.config.request_timeout();
-        match as_etcd::next_step(&join.config, &survey.responses, is_late) {
+        let is_late = self.now >= join.began + self.config.request_timeout().max(ETCD_JOIN_TIMEOUT);
+        let is_slow = survey.failures.iter().any(|failure| failure.has_timed_out);
+        match as_etcd::next_step(&join.config, &survey.responses, is_slow, is_late) {
             as_etcd::Step::Start(running) => self.start(Entry::AsEtcd {
                 initial_cluster: join.config.initial_cluster,
                 running,

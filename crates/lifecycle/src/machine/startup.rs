@@ -1,5 +1,6 @@
 //! Carries out [`super::Action::Start`] on a member's files: every check between the flags and a member that can run.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use world::DynDisk;
@@ -45,7 +46,12 @@ pub fn start(
     notes: &mut Vec<Note>,
 ) -> Result<Startup, OpenError> {
     let plan = config.recovery_plan();
-    if disk.exists(&plan).map_err(config.disk_error())? {
+    // Its directory gets this member's owner before the plan is written.
+    let is_pending = match disk.exists(&plan) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => false,
+        result => result.map_err(config.disk_error())?,
+    };
+    if is_pending {
         return refuse(format!(
             "etcdutl was interrupted while it replaced this member's files ({}). Repeat that command, and start again",
             shell_path(&plan)

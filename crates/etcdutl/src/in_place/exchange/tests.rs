@@ -76,6 +76,23 @@ fn an_interruption_at_any_point_loses_nothing_and_the_same_command_continues() {
 }
 
 #[test]
+fn a_set_is_not_installed_while_one_of_its_volumes_is_missing() {
+    let (simulated, config) = (SimDisk::new(), config(Some("/wal")));
+    simulated.install_file(Path::new("/source"), b"22").unwrap();
+    let disk = simulated.dyn_disk();
+    let sets = Sets::new(&disk, &config);
+    command(&sets).unwrap();
+    disk.rename(Path::new("/wal"), Path::new("/unmounted")).unwrap();
+    sets.prepare(None).unwrap();
+    let undo = Record {
+        installed: BEFORE.to_owned(),
+        kept: UNDONE.to_owned(),
+        ..Record::default()
+    };
+    assert_eq!(sets.exchange(undo).unwrap_err().text, "/wal/before-recovery is missing");
+}
+
+#[test]
 fn a_record_names_no_other_place_than_a_set() {
     let (disk, config) = (SimDisk::new().dyn_disk(), config(None));
     let sets = Sets::new(&disk, &config);
