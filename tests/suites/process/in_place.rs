@@ -207,6 +207,12 @@ async fn only_a_deliberate_return_gives_up_the_newer_data_of_other_hosts() {
 
     fs::remove_dir_all(hosts.data(2)).unwrap();
     let report = hosts.run(2, &restore).unwrap();
+    let elsewhere = printed(&report, "rejoin");
+    let refusal = hosts.run(2, &format!("{elsewhere} --cluster-id=1")).unwrap_err();
+    assert!(
+        refusal.contains("another cluster") && refusal.contains("never had a leader"),
+        "{refusal}"
+    );
     assert!(hosts.run(1, printed(&report, "rejoin")).unwrap_err().contains("has newer data"));
 
     hosts.run(0, &restore).unwrap();

@@ -324,7 +324,9 @@ impl Host<'_> {
                 "run this as root",
                 format!("systemctl stop etcd && {command} && systemctl start etcd"),
             ),
-            Sources { flags, .. } if flags.is_empty() => ("stop the member, run this, and start it", command),
+            Sources { flags, .. } if flags.is_empty() => {
+                ("stop the member, run this with that host's own --env-file, and start it", command)
+            }
             _ => (
                 "stop the member, run this followed by -- and that member's flags, and start it",
                 command,

@@ -29,15 +29,19 @@ pub(super) enum Comparison {
 }
 
 impl Point {
+    pub(super) fn is_foreign(self, found: &Assessment) -> bool {
+        let label = || Some(found.database.as_ref().ok()?.origin?.cluster);
+        let cluster = found.overview.log.identity.map(|(cluster, _)| cluster).or_else(label);
+        self.cluster.0 != 0 && cluster.is_some_and(|cluster| cluster != self.cluster)
+    }
+
     pub(super) fn compare(self, found: &Assessment) -> Comparison {
         let overview = &found.overview;
         let stored = found.database.as_ref().ok();
         if stored.is_some_and(|base| base.revision > self.revision.max(1)) {
             return Comparison::Newer;
         }
-        let label = || Some(stored?.origin?.cluster);
-        let cluster = overview.log.identity.map(|(cluster, _)| cluster).or_else(label);
-        if self.cluster.0 != 0 && cluster.is_some_and(|cluster| cluster != self.cluster) {
+        if self.is_foreign(found) {
             return Comparison::Foreign;
         }
         let last = overview.log.last_write();

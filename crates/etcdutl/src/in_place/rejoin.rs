@@ -1,7 +1,7 @@
 //! `rejoin`: sets this host's data aside, and leaves the ticket with which its member joins a recovered cluster.
 
 use api::ClusterId;
-use lifecycle::{Invitation, Remedy, TicketFile};
+use lifecycle::{Assessment, Invitation, Remedy, TicketFile};
 use world::DynDisk;
 
 use super::exchange::Record;
@@ -61,14 +61,15 @@ pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Res
 
 impl Host<'_> {
     fn check_nothing_more(&self, point: Point, request: &Rejoin) -> Result<(), Failure> {
-        let text = match self.assess().map(|found| point.compare(&found)) {
-            Ok(Comparison::NothingMore) => return Ok(()),
-            Ok(Comparison::Newer) => "this host has newer data than the recovery used".to_owned(),
-            Ok(Comparison::Foreign) => {
-                "this host has the data of another cluster than the one that was recovered".to_owned()
-            }
-            Err(failure) => format!("this host may have newer data than the recovery used: {}", failure.text),
+        let found = self.assess();
+        let text = match &found {
+            Ok(found) if point.compare(found) == Comparison::NothingMore => return Ok(()),
+            Ok(found) if point.is_foreign(found) => "this host has the data of another cluster than the recovery used",
+            Ok(_) => "this host has newer data than the recovery used",
+            Err(_) => "this host may have newer data than the recovery used",
         };
+        let here = found.map_or_else(|failure| failure.text, |found| describe(&found));
+        let used = format!("revision {} and Raft index {}", point.revision, point.index);
         let (cluster, words) = (request.cluster, self.settings.sources.words());
         // The recovered cluster may have issued revisions already.
         let bump = point
@@ -76,7 +77,8 @@ impl Host<'_> {
             .abs_diff(point.revision)
             .saturating_add(lifecycle::REVISION_BUMP);
         Err(Failure::new(text).advise(format!(
-            "Nothing was changed. To keep this data, stop the recovered members, and undo the recovery on their hosts \
+            "The recovery reached {used} of the old cluster. Here: {here}.\nNothing was changed. \
+             To keep this data, stop the recovered members, and undo the recovery on their hosts \
              ({}). Then start the old members if they are a quorum, or recover here:\n  \
              etcdutl recover --in-place --bump-revision={bump}{words}\nTo give this data up instead:\n  \
              etcdutl rejoin --cluster-id={cluster} --peer-urls={} --discard-newer{words}",
@@ -84,4 +86,17 @@ impl Host<'_> {
             shell_word(request.peer_urls.join(","))
         )))
     }
+}
+
+/// What the operator needs to choose between this host's data and the recovered one.
+fn describe(found: &Assessment) -> String {
+    let log = &found.overview.log;
+    if log.is_restored && log.last.term <= 1 {
+        return "a restore that has never had a leader, so giving it up loses no write since its snapshot".to_owned();
+    }
+    let revision = found.database.as_ref().map_or(0, |base| base.revision);
+    format!(
+        "at least revision {revision}, and Raft index {}",
+        log.last.index.max(found.overview.committed)
+    )
 }

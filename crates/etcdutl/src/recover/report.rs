@@ -121,7 +121,8 @@ pub(crate) fn missing_wals(found: &[Assessment]) -> String {
     let warn = |found: &Assessment| {
         format!(
             "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \
-             result: recover again with --wal-dir or --compare-wal-dir.\n",
+             result: recover again with --wal-dir or --compare-wal-dir. After --in-place, undo it, and mount that \
+             volume first.\n",
             found.overview.config.data_dir.display()
         )
     };

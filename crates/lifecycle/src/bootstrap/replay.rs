@@ -70,8 +70,9 @@ fn check_wal_owner(config: &Config, members: &State, member: MemberId) -> Result
 
 fn check_not_removed(members: &State, member: MemberId) -> Result<(), OpenError> {
     if members.removed.contains(&member.0) {
+        // Bitnami's scripts wait for etcd's words.
         return Err(OpenError::Removed(format!(
-            "member {member} has been permanently removed from the cluster, and member IDs are never reused. To \
+            "the member has been permanently removed from the cluster, and its ID {member} is never reused. To \
              rejoin, add it again (etcdctl member add) and start it with an empty data directory. If this is the \
              last copy of the data, keep it, and use etcdutl recover"
         )));
