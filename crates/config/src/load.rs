@@ -61,7 +61,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
             print_stdout(&help::version_text());
             return Err(Exit::OK);
         }
-        None => resolve(&mut line, environment),
+        None => resolve(&mut line, environment, validate::check),
     };
     report(arguments, result)?;
     Ok(line.config)
@@ -77,14 +77,16 @@ pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
         let set = goflag::Flags::set(&mut line, name, value);
         set.map_err(|reason| format!("--{name}: {reason}"))?;
     }
-    resolve(&mut line, &[]).map_err(|failure| failure.to_string())?;
+    resolve(&mut line, &[], validate::check).map_err(|failure| failure.to_string())?;
     Ok(line.config)
 }
 
 /// For a tool: the settings with which a member would start. It turns off this process's log below errors.
 ///
+/// They are not validated, because that opens the member's log files, and needs the credentials of its backup.
+///
 /// # Errors
-/// The first invalid setting.
+/// The first setting that cannot be read.
 pub fn of_stopped_member(flags: &[String], environment: &[(String, String)]) -> Result<Config, String> {
     log::install(log::Logger::new(log::Level::Error, log::Format::Console, log::Sinks::stderr()));
     let mut line = CommandLine::new();
@@ -92,7 +94,7 @@ pub fn of_stopped_member(flags: &[String], environment: &[(String, String)]) -> 
     if let Some(extra) = rest.first() {
         return Err(LoadError::ExtraArgument(extra.clone()).to_string());
     }
-    resolve(&mut line, environment).map_err(|failure| failure.to_string())?;
+    resolve(&mut line, environment, |_| Ok(())).map_err(|failure| failure.to_string())?;
     super::startup::apply_derived_defaults(&mut line.config);
     Ok(line.config)
 }
@@ -158,8 +160,10 @@ enum LoadError {
     Invalid(#[from] Invalid),
 }
 
-/// Applies the configuration file, or else the environment, and validates the result.
-fn resolve(line: &mut CommandLine, environment: &[(String, String)]) -> Result<(), LoadError> {
+type Check = fn(&Config) -> Result<(), Invalid>;
+
+/// Applies the configuration file, or else the environment, and checks the result.
+fn resolve(line: &mut CommandLine, environment: &[(String, String)], check: Check) -> Result<(), LoadError> {
     let config = &mut line.config;
     let variable = |wanted: &str| environment.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let file = match config.config_file.as_str() {
@@ -169,6 +173,7 @@ fn resolve(line: &mut CommandLine, environment: &[(String, String)]) -> Result<(
     let given = config.set.clone();
     if file.is_empty() {
         from_command_line(config, &line.former, environment)?;
+        check(config)?;
     } else {
         let limit = Some(config.max_cluster_version.clone()).filter(|limit| !limit.is_empty());
         let limit = limit.or_else(|| variable("ETCD_MAX_CLUSTER_VERSION"));
@@ -181,7 +186,7 @@ fn resolve(line: &mut CommandLine, environment: &[(String, String)]) -> Result<(
         if let Some(limit) = limit.filter(|_| !config.is_set("max-cluster-version")) {
             config.max_cluster_version = limit;
         }
-        let checked = validate::check(config);
+        let checked = check(config);
         contents.warn(&file);
         for flag in ["audit-log", "backup-to"] {
             let value = flags::find(flag).and_then(|flag| variable(&flag.variable()));
@@ -262,7 +267,7 @@ fn from_command_line(
         )
         .into());
     }
-    Ok(validate::check(config)?)
+    Ok(())
 }
 
 /// Logs the command line and the failure, if any, and maps that to an exit status.

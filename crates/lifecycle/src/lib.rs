@@ -7,6 +7,7 @@
 mod admission;
 mod bootstrap;
 mod decide;
+mod empty;
 mod files;
 mod lineage;
 mod machine;

@@ -86,6 +86,9 @@ fn unknown(line: &str, commands: &Commands) -> Vec<String> {
         let name = bare.rsplit('/').next().unwrap_or(bare);
         if ["etcd", "etcdctl", "etcdutl"].contains(&name) && !is_value {
             command = Some(name.to_owned());
+        } else if word == "--" && command.as_ref().is_some_and(|path| path.starts_with("etcdutl re")) {
+            // `recover` and `rejoin` take a member's flags there.
+            command = Some("etcd".to_owned());
         } else if word.starts_with(['|', '&', '#']) {
             command = None;
         } else if let Some(path) = &mut command {
@@ -116,7 +119,7 @@ fn documented_flags_exist() {
             // A flag without a command may belong to any of ours. These pages also have those of Cargo and the test tools.
             let about_tests = ["CONTRIBUTING.md", "internals/testing.md"];
             let is_about_tests = about_tests.iter().any(|name| page.ends_with(name));
-            if !is_about_tests && let Some(flag) = line.strip_prefix("--") {
+            if !is_about_tests && let Some(flag) = line.strip_prefix("--").filter(|flag| !flag.is_empty()) {
                 let flag = flag.split([' ', '=']).next().unwrap_or(flag);
                 found.extend((!everywhere.contains(flag)).then(|| format!("--{flag}")));
             }

@@ -269,10 +269,15 @@ async fn only_the_first_host_reads_the_backup() {
     let url = format!("file://{}/backups", dir.path().display());
     let mut hosts = Hosts::start(dir.path(), 2, &[&format!("--backup-to={url}")]).await;
     let before = hosts.revision(0).await;
+    let wait_for_puts = async |count: usize| {
+        let list = || hosts.run(0, &format!("etcdutl backup history {url} key"));
+        let is_written = async || ensure(list().is_ok_and(|it| it.matches("PUT").count() == count), "behind");
+        until(is_written, || format!("{:?}", list())).await;
+    };
+    // The first snapshot must precede the mistake.
+    wait_for_puts(1).await;
     hosts.cluster.put(0, "key", "mistake").await;
-    let list = format!("etcdutl backup history {url} key");
-    let is_written = async || ensure(hosts.run(0, &list).is_ok_and(|it| it.matches("PUT").count() == 2), "behind");
-    until(is_written, || format!("{:?}", hosts.run(0, &list))).await;
+    wait_for_puts(2).await;
     hosts.stop(0..2);
     // A host without data takes the later entries of another's WAL.
     let (copy, wal) = (hosts.data(0).with_extension("copy"), hosts.data(0).join("member/wal"));
@@ -300,6 +305,13 @@ async fn settings_that_are_incomplete_or_still_force_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
     let restore = hosts.save();
+    // The member could not write to a log file that root has created.
+    hosts
+        .run(0, &format!("{restore} -- --log-outputs=member.log && test ! -e member.log"))
+        .unwrap();
+    hosts.cluster.restart(0);
+    hosts.value(0).await;
+    hosts.stop([0]);
     let forcing = hosts.run(0, &format!("{restore} -- --force-new-cluster")).unwrap_err();
     assert!(forcing.contains("have --force-new-cluster"), "{forcing}");
     let other = "-- --name=other --initial-advertise-peer-urls=http://localhost:1";

@@ -32,19 +32,19 @@ struct Host<'a> {
     disk: &'a DynDisk,
     settings: &'a Settings,
     sets: Sets<'a>,
-    _ports: Vec<TcpListener>,
+    ports: Vec<TcpListener>,
 }
 
 impl<'a> Host<'a> {
     fn open(disk: &'a DynDisk, settings: &'a Settings) -> Result<Host<'a>, Failure> {
-        let _ports = settings.exclude_member(disk)?;
+        let ports = settings.exclude_member(disk)?;
         let sets = Sets::new(disk, &settings.member);
         sets.settle()?;
         Ok(Host {
             disk,
             settings,
             sets,
-            _ports,
+            ports,
         })
     }
 

@@ -20,10 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// This member or the recovered cluster is running, or this host has no files from before that recovery.
 pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Result<String, Failure> {
     let settings = Settings::read(sources)?;
-    let host = Host::open(disk, &settings)?;
+    let mut host = Host::open(disk, &settings)?;
     let records = host.sets.records()?;
     let (recoveries, undone): (Vec<&Record>, Vec<&Record>) = records.iter().partition(|it| it.installed == STAGED);
-    // A host can have rejoined one cluster twice, with another between. Only the first set is from before it.
     let Some(recovery) = recoveries.iter().find(|record| record.cluster == cluster.0) else {
         if let Some(earlier) = undone.iter().find(|record| record.cluster == cluster.0) {
             return Ok(earlier.report.clone());
@@ -32,6 +31,8 @@ pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Res
         return Err(Failure::new(format!("this host has no files from before the recovery {cluster}"))
             .advise(format!("The recoveries that can be undone here: [{}]", known.join(", "))));
     };
+    // The undo on another host would take a held port for a member that does not respond.
+    host.ports.clear();
     // Its members may have changed, and a later recovery may have replaced it.
     let members = host.assess().map(|found| found.overview.members.members).unwrap_or_default();
     let mut urls: Vec<String> = members.into_values().flat_map(|member| member.peer_urls).collect();
@@ -40,6 +41,7 @@ pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Res
     urls.sort_unstable();
     urls.dedup();
     check_down(&settings, &urls, &[Some(cluster), host.cluster()])?;
+    host.ports = settings.exclude_member(disk)?;
     let kept = host.sets.unused_name(UNDONE);
     host.exchange(Record {
         installed: recovery.kept.clone(),

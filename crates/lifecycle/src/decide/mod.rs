@@ -1,13 +1,10 @@
-//! What a member does at startup (`docs/internals/lifecycle.md#the-decision`). [`empty`] and [`as_etcd`] are for one
-//! without data. One with data may start, or become a cluster of its own.
+//! Whether a member with data may start, or become a cluster of its own (`docs/internals/lifecycle.md#the-decision`).
 //!
 //! [`decide`] is a pure function of the member's [`Standing`] and the last survey. Most starts need no survey.
 //!
 //! Two survivors may ask at the same moment. So each publishes its [`Claim`] before it surveys, and at least one sees the
 //! other's. The one with less data withdraws its claim, and the other proceeds once it has.
 
-pub(crate) mod as_etcd;
-pub(crate) mod empty;
 mod standing;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! The steps of a member without usable data. [`crate::decide`] chooses among them. With `--auto-join` or an
+//! The steps of a member without usable data. [`crate::empty`] chooses among them. With `--auto-join` or an
 //! invitation, it asks the leader to admit it, and otherwise it waits for an operator.
 //!
 //! Invariants:
@@ -19,8 +19,7 @@ use super::repair::{lack_of_room, room_for};
 use super::transitions::{POLL_INTERVAL, Pending};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response, Survey, Task};
 use crate::bootstrap::{Config, OpenError};
-use crate::decide::as_etcd;
-use crate::decide::empty::{Answer, Data, Step, next_step};
+use crate::empty::{Answer, Data, Step, as_etcd, next_step};
 use crate::remedy::Remedy;
 use crate::repair::Quarantine;
 use crate::survey::ExistingCluster;

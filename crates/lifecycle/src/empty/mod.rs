@@ -1,5 +1,7 @@
 //! What a member without usable data does if it waits for its peers, which is the default. Silence founds no cluster.
 
+pub(crate) mod as_etcd;
+
 use std::time::Duration;
 
 use member::Member;
