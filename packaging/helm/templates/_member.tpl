@@ -106,12 +106,9 @@ spec:
         - name: INITIAL_CLUSTER
           valueFrom:
             configMapKeyRef: {name: {{ $config }}, key: initial-cluster}
-        {{- if .Values.storage.enabled }}
-        # Once the founding is recorded, members without data wait, and form no empty cluster.
         - name: ETCD_INITIAL_CLUSTER_STATE
           valueFrom:
-            configMapKeyRef: {name: {{ .Facts.record }}, key: initial-cluster-state, optional: true}
-        {{- end }}
+            configMapKeyRef: {name: {{ $config }}, key: initial-cluster-state, optional: true}
         # An existing certificate need not be valid for localhost.
         - {name: ETCDCTL_ENDPOINTS, value: "{{ $scheme }}://{{ empty .Values.tls.existingSecrets.server | ternary "localhost" $host }}:2379"}
         {{- include "quorate.rootVariables" . | nindent 8 }}

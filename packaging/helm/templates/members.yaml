@@ -5,7 +5,8 @@
 {{- include "quorate.checkClaims" . }}
 {{- include "quorate.checkStoppedCluster" . }}
 {{- $hash := .Facts.templateHash }}
-{{- $source := .Values.restore.from | default .Values.recover.claim -}}
+{{- $source := .Values.restore.from | default .Values.recover.claim }}
+{{- $first := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-%s-0" .Values.storage.claimName .Facts.fullname) -}}
 # Outside the pod template, so that scaling restarts no member. The hooks read it to learn what runs before a change.
 apiVersion: v1
 kind: ConfigMap
@@ -13,6 +14,10 @@ metadata: {{- include "quorate.metadata" (list . "-members") | nindent 2 }}
 data:
   initial-cluster: {{ include "quorate.initialCluster" (list . .Values.replicas) | quote }}
   source: {{ quote $source }}
+  {{- if or $source (hasKey (dig "metadata" "annotations" dict $first) "quorate/source") }}
+  # The other members must join the restored one. They must not form an empty cluster, even if the restore has failed.
+  initial-cluster-state: existing
+  {{- end }}
   endpoints: {{ include "quorate.endpoints" . | quote }}
   claim-name: {{ quote .Values.storage.claimName }}
   rbac: {{ quote .Values.rbac.enabled }}

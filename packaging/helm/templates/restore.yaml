@@ -16,19 +16,6 @@ volume is lost, and so bring back old data under the ID of a running member. */}
 {{- if and $isFile (not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $source)) }}
 {{- fail (printf "the claim %s does not exist. If restore or recover is left from an earlier procedure, remove it from your values" $source) }}
 {{- end -}}
-# The other members must join the restored one. They must not form an empty cluster, even if the restore has failed.
-# Helm leaves a hook's object in place, so this record lasts as long as one that founding.yaml has written.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ .Facts.record }}
-  namespace: {{ quote .Release.Namespace }}
-  annotations:
-    helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-weight: "-2"
-data:
-  initial-cluster-state: existing
----
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

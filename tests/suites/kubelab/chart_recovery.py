@@ -38,7 +38,7 @@ def recovery(lab, cache, _):
     pods = store.pods()
     store.upgrade()
     assert store.pods() == pods and len(store.claims()) == 6
-    assert store.objects("configmaps")["store-founded"]["data"]["initial-cluster-state"] == "existing"
+    assert store.objects("configmaps")["store-members"]["data"]["initial-cluster-state"] == "existing"
     store.uninstall()
     store.set(storage={})
     store.refused_upgrade("", "storage.claimName=second")
@@ -49,18 +49,15 @@ def one_node(store):
     first = store.host
     first.run("kubectl cordon n2 n3")
     for change, replicas in (({"replicas": 1}, 1), ({"replicas": 3, "placement": {"oneMemberPerNode": False}}, 3)):
-        first.run("helm uninstall store --ignore-not-found --wait=legacy")
-        store.delete_data()
+        first.run("helm uninstall store --ignore-not-found --wait=legacy; kubectl delete pvc --all")
         assert "placement.oneMemberPerNode=false" in first.run("helm install store packaging/helm")
-        members = "kubectl get pods -l app.kubernetes.io/component=member"
-        until("the first pod", lambda members=members: "Running" in first.run(members) and "Unschedulable" in json.dumps(store.objects("pods")))
+        until("the first pod", lambda: "Running" in first.run("kubectl get pods") and "Unschedulable" in json.dumps(store.objects("pods")))
         store.set(**change)
         store.refused_upgrade("", "cannot be scheduled", "delete statefulset store")
         store.follow("Change pods that are not ready", 1)
         store.voters(replicas)
         say(f"{replicas} on one node, after a default installation")
-    first.run("helm uninstall store --wait=legacy; kubectl uncordon n2 n3")
-    store.delete_data()
+    first.run("helm uninstall store --wait=legacy; kubectl delete pvc --all; kubectl uncordon n2 n3")
     store.set(placement={})
     store.follow("Install a cluster")
 
