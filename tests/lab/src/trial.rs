@@ -171,8 +171,10 @@ fn run_with_clients(
         outcome.spoiled = sessions.overload();
     }
     outcome.harm = counted?;
-    outcome
-        .violations
-        .extend(checks::harm::check(&site.scenario().checks, &outcome.harm));
+    let harmed = checks::harm::check(&site.scenario().checks, &outcome.harm);
+    if !harmed.is_empty() && outcome.spoiled.is_none() {
+        outcome.spoiled = sessions.starvation();
+    }
+    outcome.violations.extend(harmed);
     Ok(())
 }

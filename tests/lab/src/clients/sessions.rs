@@ -29,6 +29,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const AFTERMATH: Duration = Duration::from_secs(7);
 /// The data is in memory, so only a wait for a CPU makes the syncs of a member without a fault this slow on average.
 const MAX_HEALTHY_SYNC_SECONDS: f64 = 0.015;
+/// On a machine that is half idle, members wait for a CPU about as long as they run.
+const MAX_CPU_WAIT_RATIO: f64 = 2.5;
 const WAL_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 pub(crate) struct Sessions<'a> {
@@ -225,6 +227,23 @@ impl<'a> Sessions<'a> {
         let mean = metric("sum")? / metric("count")?;
         (mean > MAX_HEALTHY_SYNC_SECONDS)
             .then(|| format!("the machine is overloaded: a healthy sync took {mean:.3} s; lower --parallel"))
+    }
+
+    /// Says so if the members have spent most of their time in the queue for a CPU. They then take longer to act, as
+    /// they should on a network with jitter.
+    pub(crate) fn starvation(&self) -> Option<String> {
+        let pids = self.site.roster().into_iter().filter_map(|host| self.site.host(host).pid());
+        let threads = pids.filter_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")).ok());
+        let (mut ran, mut waited) = (0.0, 0.0);
+        for thread in threads.flatten().flatten() {
+            let text = std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
+            let mut nanoseconds = text.split(' ').map(|field| field.parse().unwrap_or(0.0));
+            ran += nanoseconds.next().unwrap_or(0.0);
+            waited += nanoseconds.next().unwrap_or(0.0);
+        }
+        let ratio = waited / ran;
+        (ratio > MAX_CPU_WAIT_RATIO)
+            .then(|| format!("the machine is overloaded: the members waited {ratio:.1} times as long as they ran"))
     }
 
     /// Starts the calls that are due, and takes reports.
