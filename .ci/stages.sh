@@ -430,7 +430,7 @@ stage_chart() {
   tests/suites/packaging/chart
 }
 
-stage chart-steps default test "the chart's hook and init container, on real members" "binaries go-tools" "offline" "python3"
+stage chart-steps default test "the chart's steps in etcdctl, on real members" "binaries go-tools" "offline" "python3 openssl"
 stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 
 # Only before a release
@@ -576,7 +576,7 @@ stage_arm64_tests() {
 }
 
 # The longest stories come first.
-for story in migrate35 migrate37 operate operate37 migrate36 chart chart-{quorum,upgrade,recovery,parents,password,argo} shadow; do
+for story in migrate35 migrate37 operate operate37 migrate36 chart chart-{quorum,upgrade,recovery,founding,parents,password,argo} shadow; do
   story_inputs="packages etcd35 etcd36 etcd37"
   [[ $story != chart-upgrade ]] || story_inputs+=" previous"
   [[ $story != *37 ]] || story_inputs+=" kubernetes-build"
@@ -610,4 +610,4 @@ part robustness robustness
 part arm64 arm64 arm64-tests
 part lab-hosts lab lab-deploy lab-shadow lab-migrate{35,36} lab-operate
 part lab-kubernetes37 lab-migrate37 lab-operate37
-part lab-chart lab-chart lab-chart-{quorum,upgrade,recovery,parents,password,argo}
+part lab-chart lab-chart lab-chart-{quorum,upgrade,recovery,founding,parents,password,argo}

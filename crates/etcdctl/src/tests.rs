@@ -66,6 +66,7 @@ const EXTRA_COMMANDS: &[&str] = &[
     "etcdctl chart check-expiry",
     "etcdctl chart prepare-upgrade",
     "etcdctl chart prepare-volume",
+    "etcdctl chart record-founding",
     "etcdctl console",
     "etcdctl doctor",
     "etcdctl member ok-to-stop",

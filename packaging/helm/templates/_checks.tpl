@@ -52,6 +52,10 @@ members are in the hook, `etcdctl chart prepare-upgrade`, which rollbacks and Ar
 {{- if and $values.tls.issuerRef (ne $values.tls.provider "cert-manager") }}
 {{- fail "tls.issuerRef needs tls.provider=cert-manager" }}
 {{- end }}
+{{- /* etcd refuses a setting that is both a flag and a variable, so the members would fail at their first restart. */}}
+{{- if and $values.storage.enabled (get $values.flags "initial-cluster-state") }}
+{{- fail "the chart sets the initial cluster state itself, once the cluster is founded: remove flags.initial-cluster-state" }}
+{{- end }}
 {{- $margin := div (sub $values.replicas 1) 2 }}
 {{- if and $values.pdb.enabled $margin (gt (int64 $values.pdb.maxUnavailable) $margin) }}
 {{- fail (printf "pdb.maxUnavailable would let a drain stop the quorum: set it to at most %d" $margin) }}
@@ -142,6 +146,7 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- $created := dict }}
 {{- $beyond := list }}
 {{- $size := 0 }}
+{{- $hasClaim := false }}
 {{- range .Facts.claims }}
 {{- $name := .metadata.name }}
 {{- $labels := .metadata.labels | default dict }}
@@ -152,6 +157,7 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- if regexMatch (printf "^[a-z0-9]+-%s-[0-6]$" (regexQuoteMeta $.Facts.fullname)) $name }}
 {{- $ownPrefix := splitList "-" $name | first }}
 {{- $ordinal := splitList "-" $name | last | atoi }}
+{{- $hasClaim = or $hasClaim (eq $ownPrefix $prefix) }}
 {{- if and $isOurs (lt .metadata.creationTimestamp (dig $ownPrefix "9" $created)) }}
 {{- $_ := set $created $ownPrefix .metadata.creationTimestamp }}
 {{- end }}
@@ -173,6 +179,11 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- end }}
 {{- if $beyond }}
 {{- fail (printf "the claims %s are left from a larger cluster. Install with replicas=%d, with placement.oneMemberPerNode=false on too few nodes, and then scale down. Or install with the replicas that the cluster last had, and delete only the claims beyond those. If it never had a quorum, delete all of its claims" (join ", " $beyond) (add $size (sub 1 (mod $size 2)))) }}
+{{- end }}
+{{- /* The record prevents the founding. This refusal only spares the user a wait for pods that never get ready. */}}
+{{- $record := lookup "v1" "ConfigMap" .Release.Namespace .Facts.record }}
+{{- if and $record (not (or $hasClaim $restores .Values.safety.force)) }}
+{{- fail (printf "the cluster %s was founded before, and its claims are gone, so the members would wait for their data. Set restore.from to restore it, or safety.force=true once if the new claims will bind to its old volumes. To begin again with an empty cluster, run: kubectl --namespace %s delete configmap %s" .Facts.fullname .Release.Namespace .Facts.record) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -123,5 +123,6 @@ a subchart in 0.2.0, which keeps it. Any other subchart is RELEASE-NAME, as usua
 {{- $_ := set $root.Facts "name" ($isBare | ternary "quorate" $name) }}
 {{- $_ = set $root.Facts "fullname" $fullname }}
 {{- $_ = set $root.Facts "headless" (printf "%s-%s" $fullname $suffix) }}
+{{- $_ = set $root.Facts "record" (print $fullname "-founded") }}
 {{- $_ = set $root.Facts "clusters" $all }}
 {{- end }}

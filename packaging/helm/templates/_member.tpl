@@ -115,7 +115,16 @@ spec:
         {{- range .Values.extraEnvVars }}
         - {{ toJson . }}
         {{- end }}
-      {{- include "quorate.credentials" . | nindent 6 }}
+      {{- if or .Values.storage.enabled .Values.backup.credentialsSecret }}
+      envFrom:
+        {{- with .Values.backup.credentialsSecret }}
+        - secretRef: {name: {{ quote . }}}
+        {{- end }}
+        {{- if .Values.storage.enabled }}
+        # Once the founding is recorded, members without data wait, and form no empty cluster.
+        - configMapRef: {name: {{ .Facts.record }}, optional: true}
+        {{- end }}
+      {{- end }}
       ports:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
@@ -145,6 +154,18 @@ spec:
         {{- range .Values.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
+    {{- if .Values.storage.enabled }}
+    - name: founding
+      {{- include "quorate.container" . | nindent 6 }}
+      command: [etcdctl, chart, record-founding, --name={{ .Facts.record }}, --record=/record, --account=/account, "http://127.0.0.1:2381"]
+      # Equal, so that the pod keeps its quality of service class.
+      resources:
+        requests: {cpu: 20m, memory: 32Mi}
+        limits: {cpu: 20m, memory: 32Mi}
+      volumeMounts:
+        - {name: record, mountPath: /record, readOnly: true}
+        - {name: founding, mountPath: /account, readOnly: true}
+    {{- end }}
   volumes:
     {{- range list "peer" "server" "root" }}
     {{- include "quorate.certificateVolume" (list $ . false) | nindent 4 }}
@@ -161,7 +182,12 @@ spec:
           - secret: {name: {{ . }}, items: [{key: token, path: token-key}]}
           {{- end }}
     {{- end }}
-    {{- if not .Values.storage.enabled }}
+    {{- if .Values.storage.enabled }}
+    - name: record
+      configMap: {name: {{ .Facts.record }}, optional: true}
+    - name: founding
+      secret: {secretName: {{ .Facts.fullname }}-founding, optional: true}
+    {{- else }}
     - {name: {{ .Values.storage.claimName }}, emptyDir: {}}
     {{- end }}
     {{- range .Values.extraVolumes }}

@@ -86,13 +86,6 @@ resources:
   limits: {cpu: 500m, memory: 256Mi}
 {{- end }}
 
-{{- define "quorate.credentials" -}}
-{{- with .Values.backup.credentialsSecret -}}
-envFrom:
-  - secretRef: {name: {{ quote . }}}
-{{- end }}
-{{- end }}
-
 {{/* The specification of a member's claim. Kubernetes cannot change it, so an empty value keeps the release's own. */}}
 {{- define "quorate.claim" -}}
 {{- $global := .Values.global | default dict }}

@@ -73,7 +73,10 @@ spec:
             {{- end }}
             {{- include "quorate.arguments" $restore.flags | trim | nindent 12 }}
             {{- end }}
-          {{- include "quorate.credentials" . | nindent 10 }}
+          {{- with .Values.backup.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           env: {{ toJson .Values.extraEnvVars }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:

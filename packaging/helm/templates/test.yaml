@@ -16,4 +16,13 @@ spec:
     {{- if .Values.backup.url }}
     {{- include "quorate.etcdctl" (list . "backup" "backup" "status" "--cluster") | nindent 4 }}
     {{- end }}
+    {{- if .Values.storage.enabled }}
+    # Kubernetes does not start this container while the record of the founding is absent.
+    - name: founded
+      {{- include "quorate.container" . | nindent 6 }}
+      command: [etcdctl, version]
+      envFrom:
+        - configMapRef: {name: {{ .Facts.record }}}
+      {{- include "quorate.jobResources" . | nindent 6 }}
+    {{- end }}
   volumes: {{- include "quorate.certificateVolume" (list . "root" false) | nindent 4 }}

@@ -197,7 +197,8 @@ def upgrade(lab, cache, references):
     first.run(f"helm install store previous --values values.yaml --set {old_image} --wait")
 
     def names():
-        return {kind: set(store.objects(kind)) for kind in ("services", "statefulsets", "configmaps", "pdb")}
+        kinds = ("services", "statefulsets", "configmaps", "pdb")
+        return {kind: set(store.objects(kind)) - {"store-founded"} for kind in kinds}
 
     before, load = (names(), store.claims(), store.certificates(), store.voters(3)), Load(lab, store)
     with load.watching("upgrade from the previous chart", max_failures=3):
@@ -207,6 +208,7 @@ def upgrade(lab, cache, references):
         store.voters(3)
         first.run("helm upgrade store packaging/helm --reuse-values --set-string image.repository=localhost/quorate/etcd,image.tag= --wait")
         assert (names(), store.claims(), store.certificates(), store.voters(3)) == before
+    record = store.await_record()
     store.follow("Change pods that are not ready", pods="none")
     with load.watching("rollback to it, and a second upgrade", max_failures=6):
         first.run("helm rollback store 1 --wait")
@@ -214,6 +216,7 @@ def upgrade(lab, cache, references):
         first.run("helm upgrade store packaging/helm --values values.yaml --set updateStrategy=OnDelete --server-side=false")
         store.upgrade()
         assert (names(), store.claims(), store.certificates(), store.voters(3)) == before
+    assert store.await_record() == record
     store.refused_upgrade("--set tls.existingSecrets.peer=store-peer", "another source")
     for change in ("nameOverride=etcd", "fullnameOverride=other"):
         store.refused_upgrade(f"--set {change}", "as they were")

@@ -165,6 +165,7 @@ def argo(lab, cache, _):
     tls = {"clients": False, "existingSecrets": {"peer": "peers"}, "secretKeys": {"cert": "cert.pem", "key": "key.pem", "ca": "ca.pem"}}
     store.set(tls=tls, placement={"oneMemberPerNode": False}, networkPolicy={"enabled": True}, service={"type": "NodePort", "nodePort": 31379})
     assert not sync(store)
+    store.await_record()
     load, pods = Load(lab, store), store.pods()
     with load.watching("syncs while store-0 is down", max_failures=1):
         assert not sync(store) and store.pods() == pods

@@ -63,15 +63,17 @@ def password(lab, cache, references):
 
     token = until("a login", lambda: post(0, "auth/authenticate", name="root", password="secret"))["token"]
     store.uninstall()
-    first.run("helm uninstall back --wait=legacy; kubectl delete pvc --all")
+    first.run("helm uninstall back --wait=legacy")
+    store.delete_data()
     store.follow("Install a cluster")
     ids = store.voters(3)
     assert "invalid auth token" in until("a response", lambda: post(0, "kv/put", token, key="YQ=="))["message"]
     first.run("kubectl delete pvc --all --wait=false; kubectl delete pod store-{0..2}")
+    store.follow("Begin again with an empty cluster")
     for ordinal in range(3):
         assert until("a response", lambda n=ordinal: post(n, "kv/put", key="YQ=="))["message"] == "etcdserver: user name is empty"
     assert not set(ids.values()) & set(store.voters(3).values())
-    say("after the loss of all volumes, the first response of each member demands a login")
+    say("after a second founding, the first response of each member demands a login")
     imported = run_forwarded(store, "store-0", "etcdctl snapshot import final.db --prefix=/; etcdctl get /later --print-value-only")
     assert imported.endswith("\n2\n"), imported
     check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
@@ -90,7 +92,9 @@ def password(lab, cache, references):
     store.refused_upgrade(f"--set recover.claim=data-store-0,{without_login}", "earlier cluster had authentication on")
 
     store.uninstall()
-    first.run("kubectl delete pod store-test; kubectl delete pvc --all; kubectl create secret generic password --from-literal=etcd-root-password=secret")
+    first.run("kubectl delete pod store-test")
+    first.run("kubectl create secret generic password --from-literal=etcd-root-password=secret")
+    store.delete_data()
     make_secret(first, "peers", "peer-ca", "peer")
     tls = {"clients": False, "existingSecrets": {"peer": "peers"}, "secretKeys": {"cert": "cert.pem", "key": "key.pem", "ca": "ca.pem"}}
     store.set(tls=tls, replicas=1, rbac={"enabled": True, "existingSecret": "password"})

@@ -49,15 +49,18 @@ def one_node(store):
     first = store.host
     first.run("kubectl cordon n2 n3")
     for change, replicas in (({"replicas": 1}, 1), ({"replicas": 3, "placement": {"oneMemberPerNode": False}}, 3)):
-        first.run("helm uninstall store --ignore-not-found --wait=legacy; kubectl delete pvc --all")
+        first.run("helm uninstall store --ignore-not-found --wait=legacy")
+        store.delete_data()
         assert "placement.oneMemberPerNode=false" in first.run("helm install store packaging/helm")
-        until("the first pod", lambda: "Running" in first.run("kubectl get pods") and "Unschedulable" in json.dumps(store.objects("pods")))
+        members = "kubectl get pods -l app.kubernetes.io/component=member"
+        until("the first pod", lambda members=members: "Running" in first.run(members) and "Unschedulable" in json.dumps(store.objects("pods")))
         store.set(**change)
         store.refused_upgrade("", "cannot be scheduled", "delete statefulset store")
         store.follow("Change pods that are not ready", 1)
         store.voters(replicas)
         say(f"{replicas} on one node, after a default installation")
-    first.run("helm uninstall store --wait=legacy; kubectl delete pvc --all; kubectl uncordon n2 n3")
+    first.run("helm uninstall store --wait=legacy; kubectl uncordon n2 n3")
+    store.delete_data()
     store.set(placement={})
     store.follow("Install a cluster")
 

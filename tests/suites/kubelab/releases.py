@@ -1,5 +1,6 @@
 """A Kubernetes cluster for the Helm chart, a release in it, and a load whose acknowledged writes are checked."""
 
+import asyncio
 import base64
 import contextlib
 import json
@@ -7,10 +8,11 @@ import threading
 import time
 
 import supplies
-from kubernetes import Cluster, Page
+from kubernetes import Cluster, Page, relay
 from lab import SWITCH, run, say, until
 
 VOLUMES_PER_NODE = 16
+API_SERVICE = "10.96.0.1"
 
 
 def local_volume(host, number):
@@ -27,6 +29,13 @@ def local_volume(host, number):
     return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": f"{host.name}-{number}"}, "spec": specification}
 
 
+async def serve_api_service(host):
+    """The lab has no kube-proxy, so the switch forwards the address at which pods expect the API server."""
+    run("ip", "address", "add", API_SERVICE, "dev", "lo")
+    server = await asyncio.start_server(lambda *streams: relay(*streams, host.address, 6443), API_SERVICE, 443)
+    await server.serve_forever()
+
+
 def make_cluster(lab, cache, images=None):
     """Three nodes in three zones, with DNS and volumes. Returns the first, which has the unpacked archive and Helm.
 
@@ -36,6 +45,7 @@ def make_cluster(lab, cache, images=None):
     for number, (name, programs) in enumerate((images or {}).items()):
         supplies.image(lab.shared / f"images/further-{number}.tar", [name], *programs)
     first = cluster.create()
+    threading.Thread(target=asyncio.run, args=(serve_api_service(first),), daemon=True).start()
     join = first.run("kubeadm token create --print-join-command")
     for _ in range(2):
         cluster.add_host().run(join)
@@ -86,6 +96,14 @@ class Release:
         # Helm 4's default way to wait can end or fail early. A new installation would then adopt a StatefulSet that is
         # about to disappear.
         self.host.run("helm uninstall store --wait=legacy --cascade=foreground")
+
+    def await_record(self):
+        """Returns the record's UID."""
+        return until("the record", lambda: self.objects("configmaps").get(f"{self.name}-founded"))["metadata"]["uid"]
+
+    def delete_data(self):
+        """After an uninstallation."""
+        self.host.run(f"kubectl delete pvc --all; kubectl delete configmap {self.name}-founded --ignore-not-found")
 
     def refused(self, command, *phrases):
         """Checks that a command fails with these phrases, and leaves every member's pod alone."""

@@ -48,6 +48,18 @@ pub(crate) const CHART: Command<Run> = Command {
                 "Renames the data directory of a member that its cluster has removed",
             )
         },
+        Command {
+            flags: &[
+                text("account", "mount of the service account's token, CA and namespace"),
+                text("name", "name of the ConfigMap that records the founding"),
+                text("record", "mount of that ConfigMap, which is empty while it is absent"),
+            ],
+            run: Some(chart::RECORD_FOUNDING),
+            ..Command::new(
+                "record-founding <url>",
+                "Keeps running, and creates the record whenever it is absent and this member is ready",
+            )
+        },
     ],
     ..Command::new("chart <subcommand>", "Runs steps of the Helm chart")
 };
