@@ -137,6 +137,10 @@ impl Elections {
         self.pending.get_or_insert(Pending { cause, since });
     }
 
+    pub(crate) fn has_known_leader(&self) -> bool {
+        self.leader != 0
+    }
+
     pub(crate) fn is_campaigning(&self) -> bool {
         self.candidacy.is_some()
     }

@@ -16,6 +16,7 @@ use super::departure::Departure;
 use super::early_commit::EarlyCommit;
 use super::election::Elections;
 use super::entries::{self, Position};
+use super::first_election::FirstElection;
 use super::health::Health;
 use super::proposals::Deferred;
 use super::reads::Reads;
@@ -47,6 +48,7 @@ pub struct Replicator {
     pub(super) backlog: Backlog,
     pub(super) fast_failover: bool,
     pub(super) elections: Elections,
+    pub(super) first: FirstElection,
     pub(super) attempts: Attempts,
     pub(super) early: EarlyCommit,
     pub(super) health: Health,
@@ -126,6 +128,7 @@ impl Replicator {
             backlog: Backlog::new(progress.clone()),
             fast_failover: true,
             elections: Elections::new(start.pre_vote, hard_state.term()),
+            first: FirstElection::default(),
             attempts: Attempts::default(),
             early: EarlyCommit::default(),
             health: Health::disabled(start.member, &intervals),
@@ -254,6 +257,7 @@ impl Replicator {
         self.release_lost_writes();
         self.attempts.expire(self.now);
         self.tick_elections(effects);
+        self.tick_first_election();
         if !self.leaving {
             self.node.tick();
             if self.leader == 0 && self.role == Role::Follower && self.node.is_only_voter() {

@@ -11,6 +11,7 @@ mod departure;
 mod early_commit;
 mod election;
 mod entries;
+mod first_election;
 mod health;
 mod machine;
 mod outgoing;

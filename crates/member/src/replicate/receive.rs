@@ -66,6 +66,7 @@ impl Replicator {
             Some(MsgVote | MessageType::MsgHeartbeat) => self.note_announcement(&message),
             _ => {}
         }
+        let Some(message) = self.hold_early_grant(message) else { return };
         let term = message.term();
         let is_commit_only = kind == Some(MessageType::MsgApp) && self.is_commit_only(&message);
         match self.node.step(message) {

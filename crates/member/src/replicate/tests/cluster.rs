@@ -10,6 +10,7 @@ mod catch_up;
 mod departure;
 mod early_commit;
 mod failover;
+mod first_election;
 mod fitness;
 mod lagging;
 mod overload;
