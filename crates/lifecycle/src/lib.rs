@@ -31,7 +31,7 @@ pub use bootstrap::{
     CleanStop, Config, ContactRound, FirstContact, Note, OpenError, Opened, RaftLog, Unconfirmed, derive_ids, has_log,
     is_empty, open,
 };
-pub use decide::{Decision, Force, Inquiry, REVISION_BUMP};
+pub use decide::{Force, REVISION_BUMP};
 pub use files::{Content, SideFile};
 pub use lineage::{Lineage, Predecessor};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};

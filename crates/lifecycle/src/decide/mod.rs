@@ -27,7 +27,7 @@ const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-clu
 
 /// How a member starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Course {
+pub(crate) enum Course {
     Resume,
     /// It becomes a cluster of its own, and adds this to the revision.
     Force {
@@ -49,7 +49,7 @@ pub enum Spent {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     Start(Course),
     /// Publish `claim`, then survey `urls`.
     Survey {
@@ -191,7 +191,7 @@ impl Succession {
 
 /// The surveys for one start.
 #[derive(Debug)]
-pub struct Inquiry {
+pub(crate) struct Inquiry {
     standing: Standing,
     claim: Option<Claim>,
     /// When the first survey began, or the last contested one ended.
@@ -200,7 +200,7 @@ pub struct Inquiry {
 }
 
 impl Inquiry {
-    pub fn begin(standing: Standing, now: Duration) -> (Inquiry, Decision) {
+    pub(crate) fn begin(standing: Standing, now: Duration) -> (Inquiry, Decision) {
         let decision = decide(&standing, None);
         let mut inquiry = Inquiry {
             standing,
@@ -213,7 +213,7 @@ impl Inquiry {
     }
 
     /// Takes the result of a [`Decision::Survey`].
-    pub fn hear(&mut self, now: Duration, responses: &[Response]) -> Decision {
+    pub(crate) fn hear(&mut self, now: Duration, responses: &[Response]) -> Decision {
         self.has_heard |= !responses.is_empty();
         let quiet_for = now - self.quiet_since;
         // A survey that ends this soon has not waited for any host.
@@ -239,7 +239,7 @@ impl Inquiry {
     }
 
     /// The result of [`Decision::Start`], for [`crate::Config::decided`].
-    pub fn conclude(self, course: Course) -> Decided {
+    pub(crate) fn conclude(self, course: Course) -> Decided {
         Decided {
             standing: Box::new(self.standing),
             course,

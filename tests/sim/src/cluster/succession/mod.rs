@@ -6,9 +6,11 @@
 //! - A successor refuses its first start exactly if it reaches an old member that serves. A retry does not change that.
 //! - Neither cluster loses a write, and the old one serves again once the operator has undone the recovery.
 //!
-//! The checks know only what the operator did, and which members complete reads and writes.
+//! `refusals` has the starts that must not succeed. The checks know only what the operator did, and which members complete reads and writes.
 
+mod refusals;
 mod site;
+mod startup;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,7 +24,8 @@ use super::membership::add_request;
 use super::requests::{Reply, action_op, from_op, read};
 use super::{Operations, Options, SECOND, Settings, SimRng};
 use crate::checkers::{Action, Key};
-use site::{ROUND, Site, Start};
+use site::{ROUND, Site};
+use startup::Start;
 
 /// For how many rounds an old member may run beside a successor that it can reach.
 const MAX_ROUNDS_BESIDE: u32 = 3;
@@ -100,11 +103,14 @@ impl Scenario {
     fn run(&mut self, method: Method, source: Source) -> Result<(), String> {
         let voters = self.site.options.members;
         let (learner, spare) = (voters, voters + 1);
-        self.supervise(&self.old.clone())?;
-        self.until("the cluster forms", |site| (0..voters).all(|host| site.serves(host)))?;
+        self.found()?;
+        self.return_without_volume()?;
         self.add_member(0, learner, true)?;
         self.old.push(learner);
 
+        if method == Method::Force && source == Source::Voter && self.site.rng.one_in(2) {
+            return self.force_two();
+        }
         let origin = if source == Source::Learner {
             learner
         } else {
@@ -253,12 +259,24 @@ impl Scenario {
         let is_visible =
             |old: &usize| self.site.serves(*old) && self.site.are_connected(host, *old) && peer_url(*old) != *own_url;
         let must_refuse = method != Method::Restore && self.old.iter().any(is_visible);
+        if matches!(method, Method::Recover | Method::RecoverWithoutWal) && self.successor.is_some() {
+            self.start_with_unreadable_lineage(host)?;
+        }
         let start = self.site.start(host)?;
-        if (start == Start::Refused) != must_refuse {
+        if matches!(start, Start::Refused(_)) != must_refuse {
             return Err(format!("the first start is {start:?}; an old leader is visible: {must_refuse}"));
         }
         if must_refuse {
-            self.reached.insert("a first start was refused, and overridden");
+            let flag = "--force-new-cluster: the cluster still has a leader";
+            let is_forced = matches!(method, Method::Force | Method::ForceWithEtcd);
+            self.expect_refusal(
+                start,
+                if is_forced {
+                    flag
+                } else {
+                    "recover, but the cluster still has a leader"
+                },
+            )?;
             self.retry_in_an_outage(host, method)?;
             self.site.hosts[host].config.force = lifecycle::Force::Twice;
             self.supervise(&[host])?;
@@ -276,9 +294,9 @@ impl Scenario {
         let members = self.site.cluster(host).map_or(0, |cluster| cluster.members.len());
         self.site.routes = routes;
         self.site.power_cut(host);
-        match (method, start) {
+        match (method, &start) {
             (Method::Force | Method::ForceWithEtcd, Start::Running) if members != 1 => Ok(()),
-            (Method::Recover | Method::RecoverWithoutWal, Start::Refused) => Ok(()),
+            (Method::Recover | Method::RecoverWithoutWal, _) => self.expect_refusal(start, "an earlier start found"),
             _ => Err(format!("the retry of a refused start is {start:?}, with {members} members")),
         }
     }

@@ -1,18 +1,17 @@
 //! Hosts whose members can belong to different clusters, with the same IDs or not. Messages go to addresses.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use api::MemberId;
 use api::pb::raftpb;
 use lifecycle::{
-    Address, Decision, Entry, Event as Outcome, ExistingCluster, Inquiry, Lineage, LineageFiles, Observer, OpenError,
-    Owner, ProbeKind, ProbeResult, Reception, RemovalStep, Response, Status, Storage, Task,
+    Address, Entry, ExistingCluster, Lineage, LineageFiles, Observer, Owner, ProbeKind, ProbeResult, Reception,
+    RemovalStep, Status, token_hash,
 };
 use member::Input;
-use world::uncounted;
 
+use super::startup::Process;
 use crate::checkers::{Action, Key, Value};
-use crate::cluster::disks::copy;
 use crate::cluster::events::{Event, EventQueue};
 use crate::cluster::host::{Host, peer_url};
 use crate::cluster::incarnation::{Actor, Incarnation, Output, Stop};
@@ -22,14 +21,6 @@ use crate::cluster::{Micros, Options, SECOND, SimRng};
 
 /// How often each member gets a read and a write, and probes the addresses that reject it.
 pub(crate) const ROUND: Micros = SECOND / 4;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Start {
-    Running,
-    /// A rival has a leader.
-    Refused,
-    Superseded,
-}
 
 pub(crate) struct Site {
     pub options: Options,
@@ -41,6 +32,8 @@ pub(crate) struct Site {
     pub routes: Vec<usize>,
     /// Each write has its own key. These were acknowledged, by these hosts.
     pub acknowledged: Vec<(usize, Key)>,
+    /// By host.
+    pub(super) starting: BTreeMap<usize, Process>,
     queue: EventQueue,
     /// When each host's process last completed a linearizable read.
     read_at: Vec<Option<Micros>>,
@@ -55,6 +48,7 @@ impl Site {
             routes: (0..options.hosts()).collect(),
             read_at: vec![None; options.hosts()],
             acknowledged: Vec::new(),
+            starting: BTreeMap::new(),
             queue: EventQueue::default(),
             now: 0,
             calls: 0,
@@ -93,13 +87,19 @@ impl Site {
     }
 
     fn lineage(&self, host: usize) -> Option<Lineage> {
-        self.files(host).lineage().expect("a power cut leaves the file intact")
+        self.files(host).lineage().ok().flatten()
     }
 
-    /// The host whose member responds to `from` at this URL.
-    fn dial(&self, from: usize, url: &str) -> Option<usize> {
+    /// The host whose process responds to `from` at this URL.
+    pub(super) fn reach(&self, from: usize, url: &str) -> Option<usize> {
         let to = self.routes[(0..self.hosts.len()).find(|host| peer_url(*host) == url)?];
-        (to != from && self.are_connected(from, to) && self.member(to).is_some()).then_some(to)
+        let is_up = self.member(to).is_some() || self.starting.contains_key(&to);
+        (to != from && self.are_connected(from, to) && is_up).then_some(to)
+    }
+
+    /// The same for a member.
+    fn dial(&self, from: usize, url: &str) -> Option<usize> {
+        self.reach(from, url).filter(|to| self.member(*to).is_some())
     }
 
     /// Checks in the order of the real transport.
@@ -123,59 +123,26 @@ impl Site {
         (self.reception(from, to, id)? == Reception::Accepted).then_some(to)
     }
 
-    fn status(&self, host: usize) -> Status {
-        Status {
+    pub(super) fn status(&self, host: usize) -> Status {
+        let config = &self.hosts[host].config;
+        let status = Status {
+            name: config.name.clone(),
+            token: Some(token_hash(&config.initial_cluster_token)),
+            counted: config.counted.clone(),
             member: self.member(host).map(|running| running.member),
             cluster: self.cluster(host),
             lineage: self.lineage(host),
             is_current: self.serves(host),
             ..Status::default()
-        }
-    }
-
-    /// Runs the server's decision. Time stands still for the other hosts meanwhile.
-    fn decide(&mut self, host: usize) -> Result<Start, String> {
-        let (disk, config) = (&self.hosts[host].disk, &self.hosts[host].config);
-        let trial = uncounted(|| lifecycle::open(&copy(disk).dyn_disk(), config, Duration::ZERO, 0));
-        let Err(OpenError::Undecided(standing)) = trial else {
-            return Ok(Start::Running);
         };
-        let (mut inquiry, mut decision) = Inquiry::begin(*standing, Duration::ZERO);
-        for round in 1..100 {
-            match decision {
-                Decision::Start(course) => {
-                    Entry::Decided(inquiry.conclude(course)).configure(&mut self.hosts[host].config);
-                    return Ok(Start::Running);
-                }
-                Decision::Survey { urls, .. } => {
-                    let respond = |url: String| {
-                        Some(Response {
-                            status: self.status(self.dial(host, &url)?),
-                            url,
-                        })
-                    };
-                    let responses: Vec<Response> = urls.into_iter().filter_map(respond).collect();
-                    decision = inquiry.hear(round * Duration::from_micros(ROUND), &responses);
-                }
-                Decision::Superseded(_) => return Ok(Start::Superseded),
-                Decision::Refuse { spent, .. } => {
-                    let mut storage = Storage::new(&disk.dyn_disk(), config);
-                    return match spent.map(|spent| storage.run(Task::Spend(spent), Duration::ZERO)) {
-                        Some(Outcome::Done(Err(error))) => Err(error),
-                        _ => Ok(Start::Refused),
-                    };
-                }
-            }
+        match self.starting.get(&host) {
+            Some(process) => process.describe(status),
+            None => status,
         }
-        Err(format!("m{host} never decides"))
     }
 
-    /// Starts a process, with the server's checks.
-    pub(crate) fn start(&mut self, host: usize) -> Result<Start, String> {
-        let start = self.decide(host)?;
-        if start != Start::Running {
-            return Ok(start);
-        }
+    pub(super) fn run_member(&mut self, host: usize, entry: Entry) -> Result<(), String> {
+        entry.configure(&mut self.hosts[host].config);
         let started = self.hosts[host].start(self.now, &self.options, &mut self.rng);
         started.map_err(|stop| format!("m{host} does not start: {}", stop.0))?;
         self.hosts[host].config.decided = None;
@@ -188,8 +155,7 @@ impl Site {
             }
             running.begin(out);
             Ok(())
-        })?;
-        Ok(Start::Running)
+        })
     }
 
     /// Runs for one [`ROUND`], and returns the hosts whose members have stopped themselves.
