@@ -189,7 +189,7 @@ async fn a_later_leader_admits_the_last_host_and_no_other_address() {
     let original = fs::read_to_string(&ticket).unwrap();
     fs::write(&ticket, original.replace(&own, &other)).unwrap();
     hosts.cluster.restart(2);
-    wait_for_line(&hosts.cluster, 2, "etcdctl member add m2").await;
+    wait_for_line(&hosts.cluster, 2, "runs without --auto-join").await;
     fs::write(&ticket, original).unwrap();
     wait_for_voters(&hosts.cluster, 3, 0).await;
 }
@@ -260,6 +260,60 @@ async fn restoring_one_snapshot_again_repeats_no_revision() {
             hosts.run(0, printed(&report, "--undo")).unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn another_snapshot_at_the_same_path_is_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let (restore, saved, newer) = (hosts.save(), dir.path().join("saved.db"), dir.path().join("newer.db"));
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "newer").await;
+    hosts.cluster.members[0].take().unwrap().terminate();
+    fs::copy(hosts.data(0).join("member/snap/db"), &newer).unwrap();
+    hosts.run(0, &restore).unwrap();
+    fs::rename(newer, saved).unwrap();
+    hosts.run(0, &restore).unwrap();
+    hosts.cluster.restart(0);
+    assert_eq!(hosts.value(0).await, "newer");
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn after_an_undo_the_manuals_bump_repeats_no_revision_on_another_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    hosts.stop(0..3);
+    let report = hosts.run(0, RECOVER).unwrap();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "undone").await;
+    let issued = hosts.revision(0).await;
+    hosts.stop([0]);
+    hosts.run(0, printed(&report, "--undo")).unwrap();
+    let flag = printed(include_str!("../../../docs/operating/recover.md"), "--bump-revision=2");
+    hosts.run(1, &format!("{RECOVER} {flag}")).unwrap();
+    hosts.cluster.restart(1);
+    assert_eq!(hosts.value(1).await, "old");
+    assert!(hosts.revision(1).await > issued);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_rehearsal_on_other_hosts_leaves_production_alone() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut production = Hosts::start(dir.path(), 2, &[]).await;
+    production.cluster.put(0, "key", "saved").await;
+    let restore = production.save();
+    production.cluster.restart(0);
+    let mut rehearsal = Hosts::start(elsewhere.path(), 2, &[]).await;
+    rehearsal.stop(0..2);
+    let report = rehearsal.run(0, &restore).unwrap();
+    rehearsal.run(1, printed(&report, "rejoin")).unwrap();
+    (0..2).for_each(|index| rehearsal.cluster.restart(index));
+    assert_eq!(rehearsal.value(1).await, "saved");
+    wait_for_voters(&rehearsal.cluster, 2, 0).await;
+    production.cluster.put(1, "key", "later").await;
+    assert_eq!(rehearsal.value(0).await, "saved");
 }
 
 #[tokio::test]

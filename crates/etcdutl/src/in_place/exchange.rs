@@ -210,9 +210,11 @@ impl<'a> Sets<'a> {
         self.create(&self.config.recovery_dir())?;
         let Some((user, group)) = owner else { return Ok(()) };
         // One that anybody can write to may be shared.
-        let is_roots = |dir: &&&PathBuf| dir.metadata().is_ok_and(|found| found.uid() == 0 && found.mode() & 0o2 == 0);
-        for dir in dirs.iter().filter(is_roots).filter(|_| user != 0) {
-            std::os::unix::fs::chown(dir, Some(user), Some(group)).map_err(failed("chown", dir))?;
+        let is_roots = |dir: &Path| dir.metadata().is_ok_and(|found| found.uid() == 0 && found.mode() & 0o2 == 0);
+        for dir in dirs {
+            if user != 0 && is_roots(dir) {
+                std::os::unix::fs::chown(dir, Some(user), Some(group)).map_err(failed("chown", dir))?;
+            }
         }
         let mut staged = self.roots(STAGED).into_iter().filter(|dir| dir.exists());
         staged.try_for_each(|dir| give(&dir, user, group).map_err(failed("chown", &dir)))

@@ -69,7 +69,7 @@ pub(crate) fn recover(
         .as_ref()
         .is_ok_and(|found| found.is_intact() && found.overview.log.last.term <= 1);
     let is_same = |record: &&Record| Some(ClusterId(record.cluster)) == host.cluster() && record.request == asked;
-    if let Some(earlier) = records.iter().find(is_same).filter(|_| is_unstarted) {
+    if is_unstarted && let Some(earlier) = records.iter().find(is_same) {
         return Ok(format!("{REPEATED}{}", earlier.report));
     }
     let databases = records.iter().map(|record| host.sets.named(&record.kept).snap.join("db"));
