@@ -22,6 +22,8 @@ class Disk:
         self.files = dict(versions[-1])
         # All files of the moment from which the database comes, without damage.
         self.database_origin = versions[-1]
+        # Files of another birth. They are no part of `files`.
+        self.foreign: Tree = {}
         self.faults: list[str] = []
         self.is_host_lost = False
         # The keys that read wrongly although the database's structure is intact.
@@ -30,6 +32,21 @@ class Disk:
     def erase(self, *, is_host_lost: bool) -> None:
         self.files, self.is_host_lost = {}, is_host_lost
         self.faults.append("host lost" if is_host_lost else "disk empty")
+
+    def roll_back(self) -> None:
+        moment = self._pick(len(self._versions) - 1)
+        for part in PARTS:
+            self._take(part, moment)
+        self.faults.append(f"all rolled back (moment {moment})")
+
+    def take_foreign(self, member: Tree, parts: tuple[str, ...]) -> None:
+        self.files = {name: file for name, file in self.files.items() if _part(name) not in parts}
+        self.foreign = {name: file for name, file in member.items() if _part(name) in parts}
+        self.faults.append(f"{'all files' if parts == PARTS else ' and '.join(parts)} of the other birth")
+
+    @property
+    def is_foreign(self) -> bool:
+        return bool(self.foreign) and not self.files
 
     def damage(self) -> None:
         """Applies one or two faults."""

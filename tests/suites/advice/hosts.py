@@ -10,12 +10,15 @@ import http.client
 import json
 import subprocess
 import time
+import uuid
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from files import Tree, read_tree
+
+OPENED = '"starting etcd server"'
 
 
 class RequestError(Exception):
@@ -33,12 +36,26 @@ class Topology:
         return self.size // 2 + 1
 
 
-def wait_for(condition: Callable[[], object], seconds: float) -> bool:
+@dataclass(frozen=True)
+class Served:
+    keys: dict[bytes, bytes]
+    revision: int  # of a new write
+    members: frozenset[str]  # IDs
+
+
+@dataclass(frozen=True)
+class Membership:
+    cluster: str | None
+    birth: str | None
+    voters: int = field(compare=False)
+
+
+def wait_for(condition: Callable[[], object], seconds: float, interval: float = 0.1) -> bool:
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.1)
+        time.sleep(interval)
     return True
 
 
@@ -66,7 +83,11 @@ class Host:
         if self.wal_dir:
             self.flags["wal-dir"] = self.wal_dir
         self.process: subprocess.Popen[bytes] | None = None
-        self._starts = 0
+        # How often a supervisor starts the member again after an exit, for each start by the operator.
+        self.retries = 0
+        self.retried_logs: list[str] = []
+        self._starts = self._retries_left = 0
+        self._command: list[str] = []
 
     def path(self, name: str) -> Path:
         """Resolves a path that is relative to `member`."""
@@ -82,19 +103,35 @@ class Host:
         return self.directory.with_suffix(f".{self._starts}.log")
 
     def start(self, binaries: Path) -> None:
+        self._command = [str(binaries / "etcd"), *(f"--{name}={value}" for name, value in self.flags.items())]
+        self._retries_left, self.retried_logs = self.retries, []
+        self._spawn()
+
+    def _spawn(self) -> None:
         self._starts += 1
-        command = [str(binaries / "etcd"), *(f"--{name}={value}" for name, value in self.flags.items())]
         with self._log_file.open("wb") as log:
-            self.process = subprocess.Popen(command, env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(self._command, env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def is_running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        """Also acts as the supervisor, so that no caller sees a member between two of its attempts."""
+        if not self.process:
+            return False
+        status = self.process.poll()
+        # A crash is not retried, so that it is reported.
+        if status is None or status < 0 or not self._retries_left:
+            return status is None
+        self._retries_left -= 1
+        self.retried_logs.append(self.log())
+        self._spawn()
+        return True
 
     def terminate(self) -> None:
+        self._retries_left = 0
         if self.process:
             self.process.terminate()
 
     def kill(self) -> None:
+        self._retries_left = 0
         if self.process:
             self.process.kill()
             self.process.wait()
@@ -104,11 +141,22 @@ class Host:
         return self._log_file.read_text(errors="replace").rpartition("\n")[0]
 
     def has_opened_data(self) -> bool:
-        return '"starting etcd server"' in self.log()
+        return OPENED in self.log()
 
     def is_ready(self) -> bool:
         """Until then, a request would block."""
         return self.is_running() and '"ready to serve client requests"' in self.log()
+
+    def membership(self) -> Membership | None:
+        """What the member tells its peers, also without a leader."""
+        try:
+            with contextlib.closing(http.client.HTTPConnection(self.peer_url.removeprefix("http://"), timeout=3)) as connection:
+                connection.request("GET", "/members")
+                response = connection.getresponse()
+                voters = sum(not member.get("isLearner") for member in json.load(response))
+        except (OSError, http.client.HTTPException, ValueError):
+            return None
+        return Membership(response.getheader("X-Etcd-Cluster-ID"), response.getheader("Quorate-Birth"), voters)
 
     def call(self, path: str, seconds: float = 3, **request: object) -> dict[str, Any]:
         try:
@@ -122,16 +170,17 @@ class Host:
             raise RequestError(f"{self.name}: {path}: {body.decode(errors='replace')}")
         return dict(json.loads(body))
 
-    def served_keys(self) -> dict[bytes, bytes] | None:
-        """All keys, if the member serves both a linearizable read and a write."""
+    def probe(self) -> Served | None:
+        """None unless the member serves both a linearizable read and a write."""
         if not self.is_ready():
             return None
         try:
             pairs = self.call("kv/range", key=encode(b"a"), range_end=encode(b"\0")).get("kvs", [])
-            self.call("kv/put", key=encode(b"/probe"))
+            revision = int(self.call("kv/put", key=encode(b"/probe"))["header"]["revision"])
+            members = frozenset(member["ID"] for member in self.call("cluster/member/list")["members"])
         except RequestError:
             return None
-        return {base64.b64decode(pair["key"]): base64.b64decode(pair.get("value", "")) for pair in pairs}
+        return Served({base64.b64decode(pair["key"]): base64.b64decode(pair.get("value", "")) for pair in pairs}, revision, members)
 
 
 class Cluster:
@@ -150,6 +199,20 @@ class Cluster:
             if topology.backup:
                 host.flags["backup-to"] = self.backup_dir.as_uri()
         self.backup_dir.mkdir()
+
+    def count_serving_clusters(self) -> int:
+        """A member that accepts a write, but does not see an earlier one, belongs to a further cluster."""
+        key, count = encode(b"/" + uuid.uuid4().bytes), 0
+        for host in filter(Host.is_ready, self.hosts):
+            with contextlib.suppress(RequestError):
+                count += "prev_kv" not in host.call("kv/put", key=key, prev_kv=True)
+        return count
+
+    def stop(self, seconds: float) -> None:
+        for host in self.hosts:
+            host.terminate()
+        if not wait_for(lambda: not any(host.is_running() for host in self.hosts), seconds):
+            raise TimeoutError(f"the cluster in {self.root} did not stop")
 
     def close(self) -> None:
         for host in self.hosts:

@@ -1,9 +1,10 @@
 """Says which acknowledged writes had to survive. It uses only a state's construction and files, never the product's view.
 
-All members have prefixes of one Raft log, so an amount of data is a number of writes.
+All members have prefixes of one Raft log, so an amount of data is a number of writes. Files of another birth count as missing.
 """
 
 import bisect
+import dataclasses
 import functools
 from dataclasses import dataclass
 
@@ -92,8 +93,15 @@ def expect(state: State) -> Expectation:
     )
 
 
+def own_writes(state: State, disk: Disk) -> int:
+    """The writes that a member has without its peers and the backup."""
+    return expect(dataclasses.replace(state, disks=[disk], backup=None)).provable
+
+
 def originals_to_keep(disk: Disk) -> Tree:
     """The files that no member can continue as they are. Whatever replaces them is a salvage."""
+    if disk.foreign and disk.files:
+        return {name: file for name, file in (disk.files | disk.foreign).items() if name == DATABASE or name.endswith(".wal")}
     segments = {name: wal.parse(disk.files[name]) for name in with_suffix(disk.files, ".wal")}
     names = [name for name, segment in segments.items() if segment.ending != "clean"]
     if database := disk.files.get(DATABASE):

@@ -48,6 +48,7 @@ class Source:
     moments: list[Moment]
     indexes: list[int]  # the Raft index of each write
     backup_url: str
+    members: frozenset[str]  # IDs
 
 
 def backup_end(backup: Tree) -> int:
@@ -118,9 +119,7 @@ def record(binaries: Path, root: Path, topology: Topology) -> Source:
                 cluster.hosts[0].call("kv/put", TIMEOUT, key=encode(key), value=encode(value))
             if number + 1 in MOMENTS:
                 moments.append(_capture(cluster, number + 1))
-        for host in cluster.hosts:
-            host.terminate()
-        if not wait_for(lambda: not any(host.is_running() for host in cluster.hosts), TIMEOUT):
-            raise TimeoutError(f"the cluster in {root} did not stop")
+        members = frozenset(member["ID"] for member in cluster.hosts[0].call("cluster/member/list", TIMEOUT)["members"])
+        cluster.stop(TIMEOUT)
         moments.append(_capture(cluster, MOMENTS[-1]))
-        return Source(moments, _write_indexes(moments[-1].members[0]), cluster.backup_dir.as_uri())
+        return Source(moments, _write_indexes(moments[-1].members[0]), cluster.backup_dir.as_uri(), members)
