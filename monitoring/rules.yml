@@ -239,6 +239,22 @@ groups:
           summary: "Backup operations of {{ $labels.job }} at {{ $labels.target }} have been failing for 30 minutes"
           action: "Run etcdctl backup status --cluster, and search the members' logs for \"backup\"."
           runbook_url: "docs/runbooks.md#etcdbackupfailing"
+      - alert: EtcdBackupStopped
+        expr: max by (job) (quorate_backup_stopped) == 1 unless on (job) max by (job) (quorate_protection_enabled{flag="backup-to"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had a backup, but no member has --backup-to any more"
+          action: "Set --backup-to on every member. If the backup has ended on purpose, run etcdctl doctor for the step that ends this alert."
+          runbook_url: "docs/runbooks.md#etcdbackupstopped"
+      - alert: EtcdProtectionMissing
+        expr: quorate_protection_enabled == 0 and on (job, flag) max by (job, flag) (quorate_protection_enabled) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks --{{ $labels.flag }}, which other members of {{ $labels.job }} have"
+          action: "Run etcdctl doctor. Give that member the setting, check it with etcd --check-config, and restart it."
+          runbook_url: "docs/runbooks.md#etcdprotectionmissing"
       - alert: EtcdWalSyncSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -53,6 +53,11 @@ tests:
       - {series: 'quorate_backup_behind_seconds{job="etcd", instance="b", target="s3://b"}', values: "90x240"}
       - {series: 'quorate_backup_snapshot_overdue_seconds{job="etcd", instance="a", target="s3://b"}', values: "600x240"}
       - {series: 'quorate_backup_failures_total{job="etcd", instance="a", target="s3://b"}', values: "0x100 1x139"}
+      # A protection reaches the members one at a time, and another is off everywhere.
+      - {series: 'quorate_protection_enabled{job="etcd", instance="a", flag="backup-to"}', values: "1x240"}
+      - {series: 'quorate_protection_enabled{job="etcd", instance="b", flag="backup-to"}', values: "0x5 1x234"}
+      - {series: 'quorate_backup_stopped{job="etcd", instance="b"}', values: "1x5 0x234"}
+      - {series: 'quorate_protection_enabled{job="etcd", instance="a", flag="audit-log"}', values: "0x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "100x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -104,6 +109,9 @@ tests:
       - {series: 'quorate_hash_mismatches_total{job="etcd", instance="a"}', values: "0+1x240"}
       - {series: 'quorate_quarantined{job="etcd", instance="b", evidence="database"}', values: "1x240"}
       - {series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="b"}', values: "0x60 3600x179"}
+      - {series: 'quorate_backup_stopped{job="etcd", instance="b"}', values: "1x240"}
+      - {series: 'quorate_protection_enabled{job="etcd", instance="a", flag="client-crl-file"}', values: "1x240"}
+      - {series: 'quorate_protection_enabled{job="etcd", instance="b", flag="client-crl-file"}', values: "0x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -116,6 +124,7 @@ tests:
           - {labels: '{alertname="EtcdBackupBehind"}', value: 1}
           - {labels: '{alertname="EtcdBackupFailing"}', value: 1}
           - {labels: '{alertname="EtcdBackupSnapshotOverdue"}', value: 1}
+          - {labels: '{alertname="EtcdBackupStopped"}', value: 1}
           - {labels: '{alertname="EtcdCertificateExpiring"}', value: 1}
           - {labels: '{alertname="EtcdCommitSlow"}', value: 1}
           - {labels: '{alertname="EtcdFilesNearlyUsed"}', value: 1}
@@ -133,6 +142,7 @@ tests:
           - {labels: '{alertname="EtcdPrefixQuotaNearlyFull"}', value: 1}
           - {labels: '{alertname="EtcdPrefixQuotasUnreadable"}', value: 1}
           - {labels: '{alertname="EtcdProposalsFail"}', value: 1}
+          - {labels: '{alertname="EtcdProtectionMissing"}', value: 1}
           - {labels: '{alertname="EtcdQuorumAtRisk"}', value: 1}
           - {labels: '{alertname="EtcdQuotaNearlyUsed"}', value: 1}
           - {labels: '{alertname="EtcdQuotaUsedSoon"}', value: 1}

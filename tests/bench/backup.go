@@ -9,7 +9,9 @@ import (
 )
 
 func (r run) backupTarget() string {
-	return "file://" + filepath.Join(must(filepath.Abs(r.dir)), "backup")
+	dir := filepath.Join(must(filepath.Abs(r.dir)), "backup")
+	check(os.MkdirAll(dir, 0o700) == nil, "cannot create %s", dir)
+	return "file://" + dir
 }
 
 // backup writes to one member as fast as it can, and restores a snapshot of it. Quorate also has a continuous backup to a directory.

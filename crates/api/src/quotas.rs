@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 /// The settings key. It counts against no quota.
 pub const KEY: &str = "/quorate/quotas";
@@ -13,6 +14,11 @@ pub const REJECTED: &str = "etcdserver: prefix quota exceeded";
 pub(crate) const MAX_QUOTAS: usize = 10_000;
 pub(crate) const MAX_PREFIX_BYTES: usize = 1024;
 const VERSION: u64 = 1;
+
+/// Stands for a prefix where no key may be named.
+pub fn id(prefix: &[u8]) -> String {
+    format!("id-{:.16x}", Sha256::digest(prefix))
+}
 
 /// The limits of one prefix. At least one is set, and none is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -46,6 +46,19 @@ impl History {
         Ok(History::of(name, &target.objects(name, "")?))
     }
 
+    /// Deletes all of its objects. Repeat it after a failure.
+    ///
+    /// # Errors
+    /// The store's error.
+    pub fn delete(&self, target: &Target) -> io::Result<()> {
+        let files = target.objects(self.name, "")?.into_iter().map(|item| item.name).collect();
+        let mut paths: Vec<String> = deletion_order(files).iter().map(|file| format!("{}/{file}", self.name)).collect();
+        // A store deletes many objects at once, in any order.
+        let last = paths.pop();
+        target.store().remove_all(&paths)?;
+        target.store().remove_all(last.as_slice())
+    }
+
     pub fn of(name: HistoryName, items: &[Item]) -> History {
         let mut history = History {
             name,
@@ -187,6 +200,13 @@ impl History {
         let direct = self.links.iter().filter(|link| link.relation != Relation::Replaces);
         direct.filter(|link| link.parent < self.name).max_by_key(|link| link.parent)
     }
+}
+
+/// An interrupted deletion leaves a history that has no snapshot, and still has its meta object.
+pub(crate) fn deletion_order(mut files: Vec<String>) -> Vec<String> {
+    let kinds = ["snapshot-", "log-", "parent-", "meta-"];
+    files.sort_by_key(|file| kinds.iter().position(|kind| file.starts_with(kind)));
+    files
 }
 
 /// Picks the fewest of `items`, which are sorted by first index, that cover the indexes after `from` without a gap.

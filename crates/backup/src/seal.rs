@@ -173,6 +173,7 @@ mod tests {
         let key = temp.path().join("key.txt");
         let identity = age::pq::Identity::generate();
         std::fs::write(&key, age::secrecy::ExposeSecret::expose_secret(&identity.to_string())).unwrap();
+        std::fs::create_dir(temp.path().join("target")).unwrap();
         let url = format!("file://{}/target", temp.path().display());
         let recipients = Recipients::parse(&[identity.to_public().to_string()]).unwrap();
         let target = Target::open(&url).unwrap().sealed_for(recipients);

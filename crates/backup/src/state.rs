@@ -49,6 +49,9 @@ pub struct State {
     /// known to have every write, or the member's start if it does not know one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_until: Option<u64>,
+    /// Another member has had a backup while this one had none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_expected: bool,
 }
 
 impl Default for State {
@@ -61,6 +64,7 @@ impl Default for State {
             parameters: String::new(),
             is_recovered: false,
             complete_until: None,
+            is_expected: false,
         }
     }
 }

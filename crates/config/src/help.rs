@@ -43,7 +43,7 @@ fn entry(flag: &Flag, out: &mut String) {
     let default = match flag.bind {
         Bind::Bool(_)
         | Bind::Int(_)
-        | Bind::Int64(_)
+        | Bind::Size(_)
         | Bind::Uint(_)
         | Bind::Uint32(_)
         | Bind::Uint64(_)

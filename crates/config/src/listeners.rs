@@ -7,6 +7,7 @@ use super::Config;
 use super::refusal::{Refusal, StartupError, start_error};
 use compat::url::Url;
 use net::{ClientTls, ServerTls, TlsSettings, Trust};
+use std::net::IpAddr;
 use std::sync::Arc;
 use telemetry::log::{self, field};
 
@@ -137,6 +138,19 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError
         } else {
             warn_plaintext_client_url(url, &client_tls);
         }
+    }
+    let is_local = |url: &Url| {
+        url.host_port()
+            .is_none_or(|(host, _)| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+    };
+    // Beside a TLS listener, a plain one is a choice. Without any, the flag would protect nothing.
+    if client_tls.client_cert_auth
+        && secure.is_none()
+        && let Some(url) = urls.iter().find(|url| !is_local(url))
+    {
+        return start_error(format!(
+            "--client-cert-auth has no effect at {url}, which admits anybody: use https, or remove that setting"
+        ));
     }
     if config.listen_metrics_urls.iter().any(Url::is_secure) && client_tls.is_empty() {
         return start_error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");

@@ -1,11 +1,11 @@
 //! Builds a validated [`Config`] from the arguments and the environment. This is the first step of startup.
 //!
-//! The command line is parsed first. A configuration file then replaces it entirely. Without one, `ETCD_*` variables
-//! set the remaining flags.
+//! The command line is parsed first. A configuration file then replaces it, apart from `protections`. Without one,
+//! `ETCD_*` variables set the remaining flags.
 
 use super::validate::{self, Invalid};
 use super::variables::{self, EnvironmentError};
-use super::{Config, flags, former, help, yaml};
+use super::{Config, flags, former, help, protections, yaml};
 use compat::goflag::{self, ParseError};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -89,13 +89,18 @@ pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
 /// The first setting that cannot be read.
 pub fn of_stopped_member(flags: &[String], environment: &[(String, String)]) -> Result<Config, String> {
     log::install(log::Logger::new(log::Level::Error, log::Format::Console, log::Sinks::stderr()));
+    let mut config = unchecked(flags, environment)?;
+    super::startup::apply_derived_defaults(&mut config);
+    Ok(config)
+}
+
+pub(crate) fn unchecked(flags: &[String], environment: &[(String, String)]) -> Result<Config, String> {
     let mut line = CommandLine::new();
     let rest = goflag::parse(flags, &mut line).map_err(|error| error.to_string())?;
     if let Some(extra) = rest.first() {
         return Err(LoadError::ExtraArgument(extra.clone()).to_string());
     }
     resolve(&mut line, environment, |_| Ok(())).map_err(|failure| failure.to_string())?;
-    super::startup::apply_derived_defaults(&mut line.config);
     Ok(line.config)
 }
 
@@ -174,28 +179,19 @@ fn resolve(line: &mut CommandLine, environment: &[(String, String)], check: Chec
     if file.is_empty() {
         from_command_line(config, &line.former, environment)?;
         check(config)?;
+        protections::check_variables(config, environment)?;
     } else {
-        let limit = Some(config.max_cluster_version.clone()).filter(|limit| !limit.is_empty());
-        let limit = limit.or_else(|| variable("ETCD_MAX_CLUSTER_VERSION"));
         let contents = yaml::read(&file).inspect_err(|error| error.log_location(&file))?;
-        config.clone_from(&contents.config);
-        config.config_file.clone_from(&file);
-        // The command line is otherwise ignored, but a flag there counts as a repetition of the file's setting.
+        let mut ignored = std::mem::replace(config, contents.config.clone());
+        (config.config_file, config.check_config) = (file.clone(), ignored.check_config);
+        // A flag that is ignored still counts as a repetition of the file's setting.
         config.repeated.clone_from(&given);
-        // The only setting that applies beside a file, because a cluster version that has risen cannot be taken back.
-        if let Some(limit) = limit.filter(|_| !config.is_set("max-cluster-version")) {
-            config.max_cluster_version = limit;
-        }
+        protections::apply_beside_file(config, &mut ignored, environment)?;
         let checked = check(config);
         contents.warn(&file);
-        for flag in ["audit-log", "backup-to"] {
-            let value = flags::find(flag).and_then(|flag| variable(&flag.variable()));
-            let is_given = given.contains(flag) || value.is_some_and(|value| !value.is_empty());
-            if is_given && !config.is_set(flag) {
-                log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
-            }
-        }
         checked.inspect_err(|error| contents.log_locations(&file, error.flags()))?;
+        protections::check_variables(config, environment)?;
+        protections::check_keys(config, contents.unknown_keys())?;
         log::info(
             "loaded server configuration, other configuration command line flags and environment variables will be \
              ignored if provided",
@@ -233,8 +229,8 @@ fn from_command_line(
 ) -> Result<(), LoadError> {
     let mut usable = environment.to_vec();
     usable.retain(|(name, value)| {
-        // `ETCD_VERSION` would set `--version`, so no server could start in an environment that exports it.
-        let special = name == "ETCD_VERSION" && !value.is_empty();
+        // No server could start in an environment that exports one of these.
+        let special = ["ETCD_VERSION", "ETCD_CHECK_CONFIG"].contains(&&**name) && !value.is_empty();
         if special {
             log::warn(
                 "cannot set special environment variable",

@@ -295,10 +295,12 @@ pub struct Config {
     /// Disable fsync. A power failure can then lose data.
     pub unsafe_no_fsync: bool,
     // config
-    /// The YAML configuration file. If set, all other flags and variables are ignored.
+    /// The YAML configuration file. If set, other flags and variables are ignored, apart from protections.
     pub config_file: String,
     /// Print the version and exit.
     pub print_version: bool,
+    /// `--check-config`.
+    pub check_config: bool,
 
     /// The flags that were set explicitly: in the configuration file if there is one, otherwise on the command line or
     /// by a variable.

@@ -83,6 +83,22 @@ pub fn prepare(mut config: Config) -> Result<Prepared, StartupError> {
     })
 }
 
+/// As [`prepare`], for `--check-config`. The certificates of `--auto-tls` go to a temporary directory.
+///
+/// # Errors
+/// As [`prepare`].
+pub fn prepare_for_check(mut config: Config) -> Result<Prepared, StartupError> {
+    apply_derived_defaults(&mut config);
+    if !config.auto_tls && !config.peer_auto_tls {
+        return prepare(config);
+    }
+    let failed = |error| Refusal::Start(format!("cannot create a temporary directory: {error}"));
+    let directory = tempfile::tempdir().map_err(failed)?;
+    config.wal_dir = config.wal_dir_path().display().to_string();
+    config.data_dir = directory.path().join("data").display().to_string();
+    prepare(config)
+}
+
 /// Fills in the defaults that depend on other settings or on the host.
 pub(crate) fn apply_derived_defaults(config: &mut Config) {
     let defaults = Config::new();
@@ -177,7 +193,8 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
         let name = entry.map_err(|error| failed("readdirent", &error))?.file_name();
         match name.to_str() {
             Some("member") => member = true,
-            Some("proxy") => proxy = true,
+            // `etcdutl` leaves one to keep older servers from starting.
+            Some("proxy") => proxy = !directory.join("proxy/quorate-recovery").exists(),
             Some(name) if ["before-recovery", "undone-recovery"].iter().any(|kept| name.starts_with(kept)) => {}
             _ => log::warn(
                 "found invalid file under data directory",

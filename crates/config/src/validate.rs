@@ -189,6 +189,10 @@ fn logger(config: &Config) -> Result<Logger, Invalid> {
             );
         }
     };
+    // The member could not write to a log file that another user's check has created.
+    if config.check_config {
+        return Ok(Logger::new(Level::Warn, Format::Console, Sinks::stderr()));
+    }
     let sinks = if outputs.is_empty() {
         Sinks::stderr()
     } else {

@@ -131,6 +131,10 @@ struct MissingUnit {
 }
 
 impl Contents {
+    pub(crate) fn unknown_keys(&self) -> impl Iterator<Item = &str> {
+        self.unknown.iter().map(|(key, _)| key.as_str())
+    }
+
     /// Warns of unknown keys, durations that seem to lack their unit, and additional documents.
     pub(crate) fn warn(&self, path: &str) {
         for (key, line) in &self.unknown {
@@ -389,7 +393,13 @@ impl Contents {
             (Bind::Text(slot) | Bind::Choice(_, slot), _) => *slot(config) = text(node, name, "string")?,
             (Bind::Bool(slot), _) => *slot(config) = boolean(&node, name)?,
             (Bind::Int(slot), _) => *slot(config) = number(&node, name, "int")?,
-            (Bind::Int64(slot), _) => *slot(config) = number(&node, name, "int64")?,
+            (Bind::Size(slot), _)
+                if let Value::Text(text) = &node.value
+                    && let Some(bytes) = flags::with_unit(text) =>
+            {
+                *slot(config) = bytes;
+            }
+            (Bind::Size(slot), _) => *slot(config) = number(&node, name, "int64")?,
             (Bind::Duration(slot) | Bind::Period(slot), _) if let Some(duration) = durations::with_unit(&node) => {
                 *slot(config) = duration;
             }

@@ -282,6 +282,12 @@ impl<'e> Member<'e> {
             .map(String::as_str)
     }
 
+    /// The open client connections whose certificate it would now reject, in words.
+    pub(crate) fn untrusted_connections(&self) -> Option<String> {
+        let number = self.last("quorate_untrusted_client_connections").filter(|number| *number > 0.0)?;
+        Some(crate::render::count(number as u64, "open client connection"))
+    }
+
     pub(crate) fn version(&self) -> Option<&'e str> {
         self.status()
             .map(|status| &*status.version)

@@ -56,6 +56,13 @@ pub fn check_stop(evidence: &Evidence, stopping: &[String]) -> Result<String, St
     if headline.has_no_margin() {
         return Err(StopRefusal::NotNow("the cluster does not work now".to_owned()));
     }
+    if let Some((member, connections)) = stopping.iter().find_map(|it| Some((it, it.untrusted_connections()?))) {
+        return Err(StopRefusal::NotNow(format!(
+            "{} no longer accepts the certificate of {connections}, which could not be opened again; its log names \
+             the clients",
+            member.name
+        )));
+    }
     let obstacle = |member: &Member<'_>| why_not_working(&headline, member);
     let working: Vec<&Member<'_>> = remaining.iter().copied().filter(|member| obstacle(member).is_none()).collect();
     if working.len() < cluster.quorum() {

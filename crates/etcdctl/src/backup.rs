@@ -13,6 +13,8 @@ use crate::{Context, Run};
 
 /// The threshold of the alert `EtcdBackupBehind`.
 const MAX_BEHIND_SECONDS: u64 = 60;
+/// An error has lasted if the member is this far behind.
+const LASTING_ERROR_SECONDS: u64 = 10;
 const COLUMNS: [(&str, &str); 9] = [
     ("endpoint", "Endpoint"),
     ("target", "Target"),
@@ -28,7 +30,8 @@ const COLUMNS: [(&str, &str); 9] = [
 pub(crate) const STATUS: Run = |context| Box::pin(status(context));
 /// A scheduled job with a mistyped subcommand must not succeed.
 pub(crate) const UNKNOWN: Run = |_| {
-    let text = "etcdctl backup needs a subcommand: status or now. etcdutl backup has list, verify, history and export";
+    let text =
+        "etcdctl backup needs a subcommand: status or now. etcdutl backup has list, verify, history, export and retire";
     Box::pin(std::future::ready(Err(Exit::arguments(text))))
 };
 pub(crate) const NOW: Run = |context| Box::pin(now(context));
@@ -146,13 +149,15 @@ async fn status(mut context: Context) -> Result<(), Exit> {
     print(session.printer(), &rows)?;
     let is_healthy = |row: &Row| row.restorable_revision > 0 && row.behind_seconds <= MAX_BEHIND_SECONDS;
     let has_healthy_report = |row: &Row| rows.iter().any(|other| other.target == row.target && is_healthy(other));
-    match rows.iter().find(|row| !has_healthy_report(row)) {
-        Some(row) => Err(Exit::new(
-            ERROR,
-            format!("the backup at {} is behind or not restorable", row.target),
-        )),
-        None => Ok(()),
-    }
+    let has_lasting_error = |row: &&Row| !row.error.is_empty() && row.behind_seconds >= LASTING_ERROR_SECONDS;
+    let text = if let Some(row) = rows.iter().find(|row| !has_healthy_report(row)) {
+        format!("the backup at {} is behind or not restorable", row.target)
+    } else if let Some(row) = rows.iter().find(has_lasting_error) {
+        format!("{} could not take over the backup at {}", row.endpoint, row.target)
+    } else {
+        return Ok(());
+    };
+    Err(Exit::new(ERROR, text))
 }
 
 /// Takes one snapshot per target. Prefers an endpoint without a backup error, then the uploader.

@@ -45,6 +45,8 @@ struct Row {
     prefix: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     prefix_base64: Option<String>,
+    /// What the metrics show with authentication on.
+    id: String,
     bytes: Option<u64>,
     max_bytes: Option<u64>,
     keys: Option<u64>,
@@ -58,6 +60,7 @@ impl Row {
         let name = escape(prefix);
         let used = usage.get(&name);
         Row {
+            id: api::quotas::id(prefix),
             bytes: used.map(|used| used.bytes),
             max_bytes: limits.bytes,
             keys: used.map(|used| used.keys),

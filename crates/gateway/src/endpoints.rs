@@ -28,11 +28,18 @@ pub(super) fn version(http: &Http, request: &Request<()>) -> Response<Body> {
     )
 }
 
-pub(super) fn diagnostics(http: &Http, request: &Request<()>) -> Response<Body> {
-    response::reject_unless_get(request).unwrap_or_else(|| match http.member.diagnostics() {
-        Some(json) => response::ok("application/json", chunked(json)),
-        None => response::not_found(),
-    })
+pub(super) async fn diagnostics(http: &Http, peer: &crate::Peer, request: &Request<()>) -> Response<Body> {
+    if let Some(rejection) = response::reject_unless_get(request) {
+        return rejection;
+    }
+    let mut caller = crate::Metadata::of(peer);
+    if let Some(token) = request.headers().get(header::AUTHORIZATION) {
+        caller.push("authorization", token.as_bytes().to_vec());
+    }
+    match http.member.diagnostics(caller).await {
+        Ok(json) => response::ok("application/json", chunked(json)),
+        Err(reason) => response::error(StatusCode::FORBIDDEN, &reason),
+    }
 }
 
 /// The body of `/version`, with `server` as this member's version.

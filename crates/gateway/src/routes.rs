@@ -75,9 +75,15 @@ fn host(request: &Request<Body>) -> &str {
     })
 }
 
-/// Returns an error response for a plaintext request to an unlisted host (DNS rebinding, CVE-2018-5702), and for a
-/// gateway request whose client certificate names a user, because the gateway cannot forward that identity.
+/// Returns an error response for a request from another web origin, for a plaintext one to an unlisted host (DNS
+/// rebinding, CVE-2018-5702), and for a gateway request whose client certificate names a user, because the gateway
+/// cannot forward that identity.
 fn check_access(http: &Http, peer: &Peer, request: &Request<Body>) -> Option<Response<Body>> {
+    if let Some(origin) = request.headers().get(header::ORIGIN)
+        && !http.options.access.admits(origin.to_str().unwrap_or_default(), host(request))
+    {
+        return Some(response::error(StatusCode::FORBIDDEN, "--cors does not list this request's origin"));
+    }
     if !peer.tls {
         let host = host(request);
         if http.options.access.host_allowed(host) {
@@ -142,7 +148,7 @@ async fn route(http: &Arc<Http>, kind: ListenerKind, peer: &Peer, request: Reque
     match path.as_str() {
         "/metrics" => endpoints::metrics(http, &request),
         "/health" => health::health(http, &request).await,
-        "/diagnostics" => endpoints::diagnostics(http, &request),
+        "/diagnostics" => endpoints::diagnostics(http, peer, &request).await,
         "/version" if client => endpoints::version(http, &request),
         "/debug/vars" if client => endpoints::debug_vars(http, &request).await,
         "/debug/requests" | "/debug/events" if client && http.options.trace_pages => endpoints::trace(&path),

@@ -38,7 +38,7 @@ impl Metadata {
         }
     }
 
-    /// The common name of the connection's client certificate. It authenticates no gateway request.
+    /// The common name of the connection's client certificate. It authenticates no call of the gateway.
     pub fn certificate(&self) -> Option<&str> {
         self.certificate.as_deref()
     }
@@ -132,9 +132,9 @@ pub trait StatusSource: Send + Sync + 'static {
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), String>>;
     /// The value of `raft.status` in `/debug/vars`, in JSON.
     fn raft_status(&self) -> BoxFuture<String>;
-    /// The JSON of `/diagnostics`, which anyone may read; `None` without a recorder.
-    fn diagnostics(&self) -> Option<Vec<u8>> {
-        None
+    /// The JSON of `/diagnostics`, or why the caller may not read it.
+    fn diagnostics(&self, _caller: Metadata) -> BoxFuture<Result<Vec<u8>, String>> {
+        Box::pin(async { Err("there is no recorder".to_owned()) })
     }
     /// The command line, for `/debug/vars`. By default only the program's name: arguments may hold credentials.
     fn command_line(&self) -> Vec<String> {

@@ -37,11 +37,6 @@ impl Sizing {
 
 static SIZING: LazyLock<Sizing> = LazyLock::new(|| Sizing::new(processors(), file_limit()));
 
-static MEMORY_LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    cgroup_memory(Path::new("/sys/fs/cgroup"), &groups)
-});
-
 /// The usable cores, capped by `GOMAXPROCS`. As in Go, a value that is not a positive integer is ignored.
 pub fn processors() -> usize {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
@@ -64,9 +59,10 @@ pub fn reserved_files() -> u64 {
     SIZING.reserved_files()
 }
 
-/// The cgroup's memory limit in bytes, as of startup.
+/// The cgroup's memory limit in bytes. It can change while the process runs.
 pub fn memory_limit() -> Option<u64> {
-    *MEMORY_LIMIT
+    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    cgroup_memory(Path::new("/sys/fs/cgroup"), &groups)
 }
 
 /// The memory that the host has available now, or the cgroup's limit if that is lower.
@@ -84,7 +80,8 @@ pub fn available_memory() -> Option<u64> {
 
 /// Scales a default budget to the cgroup's memory limit.
 pub fn memory_budget(default: u64) -> u64 {
-    scale(default, memory_limit())
+    static AT_STARTUP: LazyLock<Option<u64>> = LazyLock::new(memory_limit);
+    scale(default, *AT_STARTUP)
 }
 
 fn scale(default: u64, limit: Option<u64>) -> u64 {

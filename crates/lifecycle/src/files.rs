@@ -12,6 +12,12 @@ use crate::remedy::Remedy;
 
 /// Of all records.
 pub(crate) const VERSION: u32 = 1;
+/// The directories beside `member` in which `etcdutl` keeps the files that it has replaced.
+pub const BEFORE_RECOVERY: &str = "before-recovery";
+pub const UNDONE_RECOVERY: &str = "undone-recovery";
+/// etcd and earlier releases know no invitation and no pending exchange, and would found an empty cluster. But they
+/// refuse a data directory that has both `member` and `proxy`. So `etcdutl` leaves this directory until there is a WAL.
+pub const BAR_TO_OLDER_SERVERS: &str = "proxy/quorate-recovery";
 const MODE: u32 = 0o600;
 const MAX_BYTES: u64 = 1 << 20;
 

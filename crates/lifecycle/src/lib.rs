@@ -22,7 +22,9 @@ mod survey;
 mod ticket;
 
 pub use admission::{Admissions, Admit};
-pub use bootstrap::assessment::{Assessment, Base, Overview, Plan, Run, Source, rollback_warning, unused_path};
+pub use bootstrap::assessment::{
+    Assessment, Base, Overview, Plan, Run, Source, rollback_warning, stranger_advice, unused_path,
+};
 pub use bootstrap::offline::OfflineApplier;
 pub use bootstrap::repair::{Identity, known_damage, quarantine_of};
 pub use bootstrap::restore::{RestoredCluster, unfinished_log};
@@ -32,7 +34,7 @@ pub use bootstrap::{
     is_empty, open,
 };
 pub use decide::{Force, REVISION_BUMP};
-pub use files::{Content, SideFile};
+pub use files::{BAR_TO_OLDER_SERVERS, BEFORE_RECOVERY, Content, SideFile, UNDONE_RECOVERY};
 pub use lineage::{Lineage, Predecessor};
 pub use machine::policy::{Recovery, Refusal, Rules, Treatment, refusal, treatment};
 pub use machine::{

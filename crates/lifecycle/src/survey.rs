@@ -37,6 +37,10 @@ pub struct ExistingCluster {
 }
 
 impl ExistingCluster {
+    pub(crate) fn differs(&self, other: &ExistingCluster) -> bool {
+        self.cluster_id != other.cluster_id || Birth::differ(self.birth, other.birth)
+    }
+
     /// Whether a member was added at these peer URLs, and has not started. Initial members have names from the beginning.
     pub fn awaits(&self, peer_urls: &[String]) -> bool {
         self.members

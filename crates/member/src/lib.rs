@@ -62,7 +62,9 @@ pub use driver::{ApplyCommand, ApplyEffect, ApplyStage, DUTY_INTERVAL, route_eff
 pub use duties::{Duties, DutiesConfig, VersionMonitor, is_downgraded, set_downgrade, set_version};
 pub use fitness::limiter::OUTAGE_ELECTIONS;
 pub use fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
-pub use fitness::{Cause, Delays, FitnessSettings, Outlook, Report, Transfer, TransferCause, Verdict, successor_wait};
+pub use fitness::{
+    BackupKind, Cause, Delays, FitnessSettings, Outlook, Report, Transfer, TransferCause, Verdict, successor_wait,
+};
 pub use handles::Handles;
 pub use lease_call::{
     LEASE_RETRY_INTERVAL, LeaseCall, LeaseEvent, LeaseOutcome, LeaseQuery, LeaseStep, renew_in_batch, time_to_live,

@@ -12,5 +12,7 @@ pub use accept::{
 pub use dialler::{BoxStream, DialledStream, Dialler};
 pub use fetch::{Call, CallError, Client, FullResponse};
 pub use tls::auto::auto_certificate;
-pub use tls::{ClientTls, ServerTls, TlsError, TlsFlags, TlsSettings, Trust, check_suites, failure_reason};
+pub use tls::{
+    ClientTls, ServerTls, TlsError, TlsFlags, TlsSettings, Trust, check_suites, failure_reason, read_revoked,
+};
 pub use upstream::{UpstreamError, upstream_client};

@@ -1,13 +1,13 @@
 //! `--namespace`: confines clients to the keys under a prefix, which they do not see.
 //!
-//! The prefix is added to requests and stripped from responses. Lock and election calls are not rewritten, as in etcd's
-//! proxy.
+//! The prefix is added to requests and stripped from responses.
 
 use api::pb::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RangeStreamResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
 };
 use api::pb::mvccpb::KeyValue;
+use api::pb::{v3electionpb as election, v3lockpb as lock};
 use api::{Error, Method};
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -52,8 +52,12 @@ impl Namespace {
     }
 
     pub(crate) fn strip(&self, kv: &mut KeyValue) {
-        if kv.key.starts_with(&self.prefix) {
-            kv.key = kv.key.slice(self.prefix.len()..);
+        self.strip_key(&mut kv.key);
+    }
+
+    fn strip_key(&self, key: &mut Bytes) {
+        if key.starts_with(&self.prefix) {
+            *key = key.slice(self.prefix.len()..);
         }
     }
 
@@ -68,7 +72,7 @@ impl Namespace {
     /// The request is malformed, puts the quota settings key, or has an empty key, which the prefix would make valid.
     pub(crate) fn prefix_request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
         let Some(mut operation) = decode_operation(method, message)? else {
-            return Ok(message.clone());
+            return Ok(self.prefix_names(method, message.clone())?);
         };
         self.prefix_operation(&mut operation)?;
         let encoded = match operation {
@@ -78,6 +82,23 @@ impl Namespace {
             request_op::Request::RequestTxn(request) => request.encode_to_vec(),
         };
         Ok(encoded.into())
+    }
+
+    /// A lock's or an election's keys begin with its name.
+    fn prefix_names(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
+        let add = |name: &mut Bytes| *name = self.with_prefix(name);
+        let add_to_leader = |leader: &mut Option<election::LeaderKey>| {
+            leader.iter_mut().flat_map(|it| [&mut it.name, &mut it.key]).for_each(add);
+        };
+        match method {
+            Method::Lock => rewrite(message, |it: &mut lock::LockRequest| add(&mut it.name)),
+            Method::Unlock => rewrite(message, |it: &mut lock::UnlockRequest| add(&mut it.key)),
+            Method::Campaign => rewrite(message, |it: &mut election::CampaignRequest| add(&mut it.name)),
+            Method::Leader | Method::Observe => rewrite(message, |it: &mut election::LeaderRequest| add(&mut it.name)),
+            Method::Proclaim => rewrite(message, |it: &mut election::ProclaimRequest| add_to_leader(&mut it.leader)),
+            Method::Resign => rewrite(message, |it: &mut election::ResignRequest| add_to_leader(&mut it.leader)),
+            _ => Ok(message),
+        }
     }
 
     fn prefix_operation(&self, prefix_operation: &mut request_op::Request) -> Result<(), NamespaceError> {
@@ -115,43 +136,30 @@ impl Namespace {
     /// # Errors
     /// The response is malformed.
     pub(crate) fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, DecodeError> {
-        let encoded = match method {
-            Method::Range => {
-                let mut response = RangeResponse::decode(message)?;
-                response.kvs.iter_mut().for_each(|kv| self.strip(kv));
-                response.encode_to_vec()
-            }
-            Method::RangeStream => {
-                let mut response = RangeStreamResponse::decode(message)?;
-                let pairs = response.range_response.iter_mut().flat_map(|response| &mut response.kvs);
-                pairs.for_each(|kv| self.strip(kv));
-                response.encode_to_vec()
-            }
-            Method::Put => {
-                let mut response = PutResponse::decode(message)?;
-                response.prev_kv.iter_mut().for_each(|kv| self.strip(kv));
-                response.encode_to_vec()
-            }
+        let strip = |kv: &mut KeyValue| self.strip(kv);
+        match method {
+            Method::Range => rewrite(message, |it: &mut RangeResponse| it.kvs.iter_mut().for_each(strip)),
+            Method::RangeStream => rewrite(message, |it: &mut RangeStreamResponse| {
+                it.range_response.iter_mut().flat_map(|it| &mut it.kvs).for_each(strip);
+            }),
+            Method::Put => rewrite(message, |it: &mut PutResponse| it.prev_kv.iter_mut().for_each(strip)),
             Method::DeleteRange => {
-                let mut response = DeleteRangeResponse::decode(message)?;
-                response.prev_kvs.iter_mut().for_each(|kv| self.strip(kv));
-                response.encode_to_vec()
+                rewrite(message, |it: &mut DeleteRangeResponse| it.prev_kvs.iter_mut().for_each(strip))
             }
-            Method::Txn => {
-                let mut response = TxnResponse::decode(message)?;
-                self.strip_txn(&mut response);
-                response.encode_to_vec()
-            }
-            Method::LeaseTimeToLive => {
-                let mut response = LeaseTimeToLiveResponse::decode(message)?;
+            Method::Txn => rewrite(message, |it| self.strip_txn(it)),
+            Method::LeaseTimeToLive => rewrite(message, |it: &mut LeaseTimeToLiveResponse| {
                 // Hide the lease's keys that are outside the namespace.
-                response.keys.retain(|key| key.starts_with(&self.prefix));
-                response.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix.len()..));
-                response.encode_to_vec()
-            }
-            _ => return Ok(message),
-        };
-        Ok(encoded.into())
+                it.keys.retain(|key| key.starts_with(&self.prefix));
+                it.keys.iter_mut().for_each(|key| self.strip_key(key));
+            }),
+            Method::Lock => rewrite(message, |it: &mut lock::LockResponse| self.strip_key(&mut it.key)),
+            Method::Campaign => rewrite(message, |it: &mut election::CampaignResponse| {
+                let names = it.leader.iter_mut().flat_map(|it| [&mut it.name, &mut it.key]);
+                names.for_each(|name| self.strip_key(name));
+            }),
+            Method::Leader => rewrite(message, |it: &mut election::LeaderResponse| it.kv.iter_mut().for_each(strip)),
+            _ => Ok(message),
+        }
     }
 
     fn strip_txn(&self, txn_response: &mut TxnResponse) {
@@ -174,6 +182,12 @@ impl Namespace {
             }
         }
     }
+}
+
+fn rewrite<M: Message + Default>(message: Bytes, change: impl FnOnce(&mut M)) -> Result<Bytes, DecodeError> {
+    let mut decoded = M::decode(message)?;
+    change(&mut decoded);
+    Ok(decoded.encode_to_vec().into())
 }
 
 /// Decodes a KV request as a transaction operation. Returns `None` for other methods.
@@ -242,6 +256,65 @@ mod tests {
         assert_eq!(namespace.prefix_request(Method::Txn, &encoded("k")).unwrap(), encoded("pk"));
         let refused = namespace.prefix_request(Method::Txn, &encoded("")).unwrap_err();
         assert_eq!(refused.to_string(), "etcdserver: key is not provided");
+    }
+
+    #[test]
+    fn locks_and_elections_stay_under_the_prefix() {
+        fn encoded(message: &impl Message) -> Bytes {
+            message.encode_to_vec().into()
+        }
+        let messages = |prefix: &str| {
+            let (name, key) = (Bytes::from(format!("{prefix}n")), Bytes::from(format!("{prefix}n/1")));
+            let leader = Some(election::LeaderKey {
+                name: name.clone(),
+                key: key.clone(),
+                ..Default::default()
+            });
+            let kv = Some(KeyValue {
+                key: key.clone(),
+                ..Default::default()
+            });
+            let requests = [
+                (
+                    Method::Lock,
+                    encoded(&lock::LockRequest {
+                        name: name.clone(),
+                        lease: 1,
+                    }),
+                ),
+                (Method::Unlock, encoded(&lock::UnlockRequest { key: key.clone() })),
+                (
+                    Method::Campaign,
+                    encoded(&election::CampaignRequest {
+                        name: name.clone(),
+                        ..Default::default()
+                    }),
+                ),
+                (Method::Leader, encoded(&election::LeaderRequest { name: name.clone() })),
+                (Method::Observe, encoded(&election::LeaderRequest { name })),
+                (
+                    Method::Proclaim,
+                    encoded(&election::ProclaimRequest {
+                        leader: leader.clone(),
+                        value: "v".into(),
+                    }),
+                ),
+                (Method::Resign, encoded(&election::ResignRequest { leader: leader.clone() })),
+            ];
+            let responses = [
+                (Method::Lock, encoded(&lock::LockResponse { header: None, key })),
+                (Method::Campaign, encoded(&election::CampaignResponse { header: None, leader })),
+                (Method::Leader, encoded(&election::LeaderResponse { header: None, kv })),
+            ];
+            (requests, responses)
+        };
+        let (namespace, outside, inside) = (Namespace::new("a/").unwrap(), messages(""), messages("a/"));
+        for ((method, sent), (_, forwarded)) in outside.0.into_iter().zip(inside.0) {
+            assert_eq!(namespace.prefix_request(method, &sent).unwrap(), forwarded, "{method:?}");
+        }
+        for ((method, shown), (_, received)) in outside.1.into_iter().zip(inside.1) {
+            assert_eq!(namespace.strip_response(method, received).unwrap(), shown, "{method:?}");
+        }
     }
 
     #[test]

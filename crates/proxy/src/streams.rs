@@ -23,7 +23,7 @@ pub(crate) async fn serve(
     let forward = async {
         match METHODS[index].method {
             Method::LeaseKeepAlive => keep_alive(&client, requests, &responses).await,
-            Method::Observe => observe(&client, only_request(requests).await?, &responses).await,
+            Method::Observe => observe(upstream, &client, only_request(requests).await?, &responses).await,
             _ => relay(upstream, &client, index, only_request(requests).await?, &responses).await,
         }
     };
@@ -59,10 +59,21 @@ async fn keep_alive(client: &Client, mut requests: MessageReceiver, responses: &
     Ok(())
 }
 
-async fn observe(client: &Client, request: Bytes, responses: &MessageSender) -> Result<(), Status> {
+async fn observe(
+    upstream: &Upstream,
+    client: &Client,
+    mut request: Bytes,
+    responses: &MessageSender,
+) -> Result<(), Status> {
+    if let Some(namespace) = &upstream.namespace {
+        request = namespace.prefix_request(Method::Observe, &request).map_err(namespace_status)?;
+    }
     let mut observation = Observation::new(client, request.into());
     loop {
-        let leader = observation.next().await.map_err(to_grpc_status)?;
+        let mut leader = observation.next().await.map_err(to_grpc_status)?;
+        if let Some((namespace, kv)) = upstream.namespace.as_ref().zip(leader.kv.as_mut()) {
+            namespace.strip(kv);
+        }
         send(responses, Encoded::message(&leader)).await?;
     }
 }

@@ -24,6 +24,11 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
     let config = proxy::run_subcommand(arguments).map_or_else(|| config::load(arguments, environment), Err);
+    if let Ok(config) = &config
+        && config.check_config
+    {
+        return check(config.clone());
+    }
     match config.and_then(prepare) {
         Ok(prepared) => match run::run(&prepared) {
             Ok(()) => 0,
@@ -55,6 +60,21 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
             Err(error) => log::fatal("discovery failed", &[log::error_field(&error)]),
         },
         Err(config::Exit(status)) => status as u8,
+    }
+}
+
+/// `--check-config`. Unlike a failed start, it tells the other members nothing.
+fn check(config: config::Config) -> u8 {
+    let checked = config::prepare_for_check(config).map_err(|error| error.message());
+    match checked.and_then(|prepared| service::check_files(&prepared.config)) {
+        Ok(()) => {
+            config::print_stdout("The settings are valid.\n");
+            0
+        }
+        Err(reason) => {
+            config::print_stderr(&format!("Error: {reason}\n"));
+            1
+        }
     }
 }
 

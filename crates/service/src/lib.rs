@@ -21,4 +21,4 @@ pub use peer_client::calls::members_from_json;
 pub use peer_client::healing::{JoinRequest, Offer};
 pub use peer_client::status::{decode_status, encode_status};
 pub use peers::members_json;
-pub use run::{Delay, RunError, Stage, announce_refusal, run_member};
+pub use run::{Delay, RunError, Stage, announce_refusal, check_files, run_member};

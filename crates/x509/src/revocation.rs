@@ -48,6 +48,10 @@ impl Revoked {
         }
     }
 
+    pub fn serials(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(Vec::as_slice)
+    }
+
     /// Whether the certificate's serial number is revoked.
     pub fn contains(&self, certificate: &Certificate) -> bool {
         self.0.contains(certificate.serial())

@@ -60,6 +60,7 @@ fn start(name: &str, rng: &mut FuzzRng<'_>) -> Member {
         steps_aside: true,
         priority: *rng.pick(&[50, 50, 0, 100]),
         delays: DELAYS,
+        backup: member::BackupKind::None,
     });
     // A slow member looks more closely at the speeds that the others report.
     if rng.one_in(4) {

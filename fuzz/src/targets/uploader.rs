@@ -82,6 +82,7 @@ impl Member {
             confirmed: Some(self.now),
             rank: 0,
             is_alone: true,
+            do_peers_encrypt: None,
         });
         // One request often leads to the next.
         for _ in 0..3 {
@@ -92,7 +93,7 @@ impl Member {
                         self.uploader.finish(self.now, lane, Ok(response));
                     }
                     Effect::Save(state) => self.saved = state,
-                    Effect::Log(_) => {}
+                    Effect::Extend | Effect::Log(_) => {}
                 }
             }
         }
@@ -102,7 +103,7 @@ impl Member {
         match request {
             Request::Target(TargetRequest::ListHistories) => {
                 let names = self.target.keys().filter_map(|name| HistoryName::parse(name));
-                return Response::Histories(Some(names.collect()));
+                return Response::Histories(names.collect());
             }
             Request::Target(TargetRequest::List { history, after }) => {
                 let objects = self.target.get(&history.to_string()).cloned().unwrap_or_default();

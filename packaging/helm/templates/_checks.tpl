@@ -52,9 +52,10 @@ members are in the hook, `etcdctl chart prepare-upgrade`, which rollbacks and Ar
 {{- if and $values.tls.issuerRef (ne $values.tls.provider "cert-manager") }}
 {{- fail "tls.issuerRef needs tls.provider=cert-manager" }}
 {{- end }}
-{{- /* etcd refuses a setting that is both a flag and a variable, so the members would fail at their first restart. */}}
-{{- if and $values.storage.enabled (get $values.flags "initial-cluster-state") }}
-{{- fail "the chart sets the initial cluster state itself, once the cluster is founded: remove flags.initial-cluster-state" }}
+{{- /* A variable would override the record, and a flag would conflict with it. */}}
+{{- $setsState := or (get $values.flags "initial-cluster-state") (toJson $values.extraEnvVars | contains `"ETCD_INITIAL_CLUSTER_STATE"`) }}
+{{- if and $values.storage.enabled $setsState }}
+{{- fail "the chart sets the initial cluster state itself, once the cluster is founded: remove flags.initial-cluster-state, or that variable" }}
 {{- end }}
 {{- $margin := div (sub $values.replicas 1) 2 }}
 {{- if and $values.pdb.enabled $margin (gt (int64 $values.pdb.maxUnavailable) $margin) }}

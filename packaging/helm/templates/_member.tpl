@@ -176,7 +176,8 @@ spec:
         sources:
           - configMap: {name: {{ $config }}, items: [{key: clients.json, path: clients.json}]}
           {{- with .Facts.passwordSecret }}
-          - secret: {name: {{ quote . }}, items: [{key: {{ quote $.Values.rbac.existingSecretKey }}, path: root-password}]}
+          # As the chart's own logins and all other pods read it, with any final newline.
+          - secret: {name: {{ quote . }}, items: [{key: {{ quote $.Values.rbac.existingSecretKey }}, path: root-password-verbatim}]}
           {{- end }}
           {{- with .Facts.tokenSecret }}
           - secret: {name: {{ . }}, items: [{key: token, path: token-key}]}

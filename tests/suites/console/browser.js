@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { parseArgs } from "node:util";
@@ -36,6 +38,29 @@ async function screenshot(name) {
     await page.evaluate(() => new Promise(requestAnimationFrame));
     await page.screenshot({ path: join(values.screenshots, `${name}-${width}.png`), fullPage: true });
   }
+}
+
+/** A page of another origin can neither read, nor write blindly, nor open a WebSocket. */
+async function otherOrigin() {
+  const site = createServer((_, response) => response.end("a page")).listen(0, "127.0.0.1");
+  await once(site, "listening");
+  const other = await browser.newPage();
+  await other.goto(`http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (site.address()).port}`);
+  const results = await other.evaluate(async (member) => {
+    const request = { method: "POST", body: JSON.stringify({ key: btoa("/from-a-page") }) };
+    const blind = await fetch(`${member}/v3/kv/put`, { ...request, mode: "no-cors" });
+    const read = await fetch(`${member}/v3/kv/range`, request).then(() => "read", () => "refused");
+    const socket = new WebSocket(`${member.replace("http", "ws")}/v3/watch`);
+    const opened = await new Promise((resolve) => {
+      socket.onopen = () => resolve("open");
+      socket.onerror = () => resolve("refused");
+    });
+    return [blind.type, read, opened];
+  }, cluster.endpoints[0]);
+  await other.close();
+  site.close();
+  assert.deepEqual(results, ["opaque", "refused", "refused"]);
+  assert.equal((await cluster.get("/from-a-page")).count, undefined);
 }
 
 async function moveLeader() {
@@ -235,6 +260,7 @@ try {
   await keyBrowser();
   await secrets();
   await membersAndEvents();
+  await otherOrigin();
   await failures(url, child);
   assert.deepEqual(problems, []);
   assert.deepEqual(requests.filter((other) => !other.startsWith(url)), []);

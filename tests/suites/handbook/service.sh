@@ -48,7 +48,9 @@ serve_as_systemd() { # HOST FOLDER: /usr/local/bin is that folder there, with wh
   # shellcheck disable=SC2016
   printf '#!/bin/sh\nexec "$@"\n' >"$2/sudo"
   printf '#!/bin/sh\nexec cat /etc/etcd/log\n' >"$2/journalctl"
-  chmod +x "$2"/{sudo,journalctl}
+  # shellcheck disable=SC2016
+  printf '#!/bin/sh\nset -a\n. "${3#*=}"\nshift 3\nexec "$@"\n' >"$2/systemd-run"
+  chmod +x "$2"/{sudo,journalctl,systemd-run}
 }
 
 # Gives the host a private layer over each directory that apt and dpkg write to, and makes it look as if systemd ran there.

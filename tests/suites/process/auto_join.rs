@@ -230,7 +230,7 @@ async fn no_empty_cluster_forms_beside_a_backup() {
         assert!(!member_dir.exists(), "a cluster has formed:\n{}", cluster.log(0));
         if diagnostics.contains(reason) { Ok(()) } else { Err(diagnostics) }
     };
-    until(async || waits_because("etcdutl snapshot restore file://").await, || cluster.log(0)).await;
+    until(async || waits_because("--in-place --from-backup=file://").await, || cluster.log(0)).await;
 
     // A second reason shows that the member has checked again, instead of forming a cluster after its warning.
     fs::rename(&backup, dir.path().join("moved")).unwrap();

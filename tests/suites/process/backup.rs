@@ -1,6 +1,7 @@
 //! Continuous backup of real members: point-in-time recovery, restoring a lost cluster, retention and repair.
 
 mod forks;
+mod protections;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use etcdutl::{Format, Recover, Restore, Until, hashkv, recover, restore};
 use mvcc::HashKv;
 
 use testkit::cluster::{Cluster, PUT};
-use testkit::member::{Member, MemberSpec};
+use testkit::member::{Member, MemberSpec, backup_target};
 use testkit::requests::{call, connect};
 use testkit::wait::{ensure, until, wait_for_log};
 
@@ -32,7 +33,7 @@ struct BackupCluster {
 impl BackupCluster {
     fn start(dir: &Path) -> BackupCluster {
         let backup_dir = dir.join("backups");
-        let url = format!("file://{}", backup_dir.display());
+        let url = backup_target(&backup_dir);
         BackupCluster {
             cluster: Cluster::start_with(dir, None, &[("backup-to", &url)]),
             dir: dir.to_owned(),
@@ -224,7 +225,7 @@ struct BackupMember {
 impl BackupMember {
     fn new(flags: &[&str]) -> BackupMember {
         let dir = tempfile::tempdir().unwrap();
-        let url = format!("file://{}/target", dir.path().display());
+        let url = backup_target(&dir.path().join("target"));
         let spec = MemberSpec::new(dir.path()).with(&[&[&*format!("--backup-to={url}")], flags].concat());
         BackupMember { dir, url, spec }
     }
@@ -249,6 +250,13 @@ async fn put(member: &Member, value: Vec<u8>) -> i64 {
     response.header.unwrap().revision
 }
 
+/// Both outputs of a command.
+fn tool(name: &str, arguments: &[&str]) -> String {
+    let program = testkit::member::etcd_binary().with_file_name(name);
+    let output = std::process::Command::new(program).args(arguments).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
 async fn status(member: &Member) -> BackupStatusResponse {
     let client = connect(&member.endpoint).await.unwrap();
     call(&client, "/quorate.v1.Backup/Status", &BackupStatusRequest {}).await.unwrap()
@@ -267,7 +275,7 @@ async fn back_up(member: &Member) -> i64 {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn a_restored_cluster_names_its_parent_and_expires_it() {
+async fn a_restored_cluster_names_its_parent_and_keeps_it_until_it_is_retired() {
     let mut fixture = BackupMember::new(&["--backup-interval=1s", "--backup-keep=1s"]);
     let member = fixture.spec.start();
     let revision = back_up(&member).await;
@@ -287,11 +295,19 @@ async fn a_restored_cluster_names_its_parent_and_expires_it() {
         revision + 1000
     );
     let member = fixture.spec.start();
-    let parent_is_gone = async || {
+    let advised = async || {
         back_up(&member).await;
-        ensure(fixture.histories().iter().all(|history| history.name != parent), "the parent stays")
+        let report = tool("etcdctl", &["--endpoints", &member.endpoint, "doctor"]);
+        let command = report.split('`').find_map(|part| part.strip_prefix("etcdutl backup retire"));
+        command.map(|url| url.trim().to_owned()).ok_or(report.clone())
     };
-    until(parent_is_gone, || member.log_text()).await;
+    let url = until(advised, || member.log_text()).await;
+    let histories = fixture.histories();
+    assert_eq!(histories[0].name, parent);
+    assert!(tool("etcdutl", &["backup", "retire", &fixture.url]).contains("must end with a history's name"));
+    assert!(tool("etcdutl", &["backup", "retire", &url]).contains("Deleted the history"));
+    let own = format!("{}/{}", fixture.url, histories[1].name);
+    assert!(tool("etcdutl", &["backup", "retire", &own]).contains("is the only history"));
     let last = put(&member, Vec::new()).await;
     assert!(member.terminate().success());
     let link = fixture.histories()[0].parent().map(|link| (link.parent, link.relation));
@@ -435,7 +451,7 @@ async fn a_lost_segment_is_repaired_and_a_missing_target_is_reported() {
 
     fs::rename(&target, fixture.dir.path().join("unmounted")).unwrap();
     let member = fixture.spec.start();
-    wait_for_log(&member, "no longer exists", 1).await;
+    wait_for_log(&member, "does not exist", 1).await;
     assert!(status(&member).await.behind_seconds > 0 && !target.exists());
     let client = connect(&member.endpoint).await.unwrap();
     let now = call::<BackupStatusResponse>(&client, "/quorate.v1.Backup/Snapshot", &BackupSnapshotRequest {}).await;
@@ -525,7 +541,7 @@ async fn needs_mount_a_target_in_a_containers_own_file_system_is_reported() {
     assert!(std::process::Command::new("mount").args(mount).status().unwrap().success());
     let _overlay = crate::disk::Mount(root.clone().into());
     let member = MemberSpec::new(dir.path())
-        .with(&[&format!("--backup-to=file://{root}/backup")])
+        .with(&[&format!("--backup-to={}", backup_target(&Path::new(&root).join("backup")))])
         .start();
     let is_reported = async || {
         let value = crate::requests::metric(&member.endpoint, "quorate_backup_ephemeral");

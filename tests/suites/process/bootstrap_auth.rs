@@ -39,7 +39,7 @@ async fn assert_closed(spec: &MemberSpec) {
 #[tokio::test]
 async fn members_enable_authentication_first_and_keep_existing_passwords() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("root-password"), "first").unwrap();
+    fs::write(dir.path().join("root-password"), "\u{feff}first\r\n").unwrap();
     fs::write(
         dir.path().join("clients.json"),
         r#"[{"name": "app", "prefix": "a", "permission": "write"}]"#,
@@ -71,4 +71,19 @@ fn files_that_would_lock_root_out_fail_the_start() {
         assert!(fs::read_to_string(&spec.log).unwrap().contains(reason));
         fs::write(dir.path().join("root-password"), "").unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_password_with_a_blank_at_its_end_needs_the_other_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = MemberSpec::new(dir.path()).with(&["--bootstrap-auth-dir", dir.path().to_str().unwrap()]);
+    fs::write(dir.path().join("root_password"), "secret \n").unwrap();
+    assert!(!spec.spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert!(fs::read_to_string(&spec.log).unwrap().contains("name it root-password"));
+
+    fs::rename(dir.path().join("root_password"), dir.path().join("root-password")).unwrap();
+    testkit::wait::wait_for_log(&spec.spawn(), "name the file root-password-verbatim", 1).await;
+    fs::rename(dir.path().join("root-password"), dir.path().join("root-password-verbatim")).unwrap();
+    let _member = spec.spawn();
+    assert!(log_in(&spec, "secret \n").await.is_string());
 }

@@ -88,7 +88,7 @@ async fn only_root_sees_key_names_and_users() {
             .all(|stage| stages.contains(stage)),
         "{stages:?}"
     );
-    let summary = http(&member.endpoint, "GET /diagnostics HTTP/1.1").unwrap();
+    let summary = http(&member.endpoint, &format!("GET /diagnostics HTTP/1.1\r\nAuthorization: {token}")).unwrap();
     assert!(summary.contains(r#""stage":"fsync""#) && !summary.contains("private"), "{summary}");
 }
 

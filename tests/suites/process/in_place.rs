@@ -106,6 +106,7 @@ async fn one_command_on_each_host_recovers_the_cluster_and_one_undoes_that() {
     let (rejoin, undo) = (printed(&report, "rejoin"), printed(&report, "--undo"));
     for index in [1, 2] {
         hosts.run(index, rejoin).unwrap();
+        assert!(hosts.data(index).join("proxy").exists(), "etcd would found an empty cluster");
         hosts.cluster.restart(index);
     }
     // Their settings say that the cluster is new, and nothing else responds.
@@ -117,6 +118,10 @@ async fn one_command_on_each_host_recovers_the_cluster_and_one_undoes_that() {
     hosts.cluster.put(1, "key", "new").await;
     let is_spent = async || ensure((0..3).all(|at| !hosts.data(at).join("member/ticket").exists()), "a ticket");
     until(is_spent, || hosts.cluster.log(0)).await;
+    assert!(
+        (0..3).all(|at| !hosts.data(at).join("proxy").exists()),
+        "the way back to etcd is open"
+    );
 
     hosts.stop([1]);
     assert!(hosts.run(1, rejoin).unwrap().contains("already belongs"));
@@ -129,6 +134,9 @@ async fn one_command_on_each_host_recovers_the_cluster_and_one_undoes_that() {
     assert_eq!(hosts.value(1).await, "old");
     assert!(hosts.data(0).join("undone-recovery/member/snap/db").exists());
     assert!(!hosts.data(1).join("undone-recovery.2").exists());
+    hosts.stop(0..2);
+    hosts.cluster.restart(2);
+    wait_for_line(&hosts.cluster, 2, "this member has had data").await;
 }
 
 #[tokio::test]
@@ -151,6 +159,10 @@ async fn a_host_with_newer_data_refuses_to_rejoin_and_says_how_to_keep_it() {
 
     let report = hosts.run(1, printed(&refusal, "--in-place")).unwrap();
     hosts.cluster.restart(1);
+    // Its data is newer than the first recovery, which has never run there.
+    let refusal = hosts.run(2, printed(&report, "rejoin")).unwrap_err();
+    assert!(hosts.run(2, RECOVER).unwrap_err().contains("has never run here"));
+    hosts.run(2, printed(&refusal, "--undo")).unwrap();
     for index in [0, 2] {
         hosts.run(index, printed(&report, "rejoin")).unwrap();
         hosts.cluster.restart(index);
@@ -308,7 +320,8 @@ async fn a_rehearsal_on_other_hosts_leaves_production_alone() {
     let mut rehearsal = Hosts::start(elsewhere.path(), 2, &[]).await;
     rehearsal.stop(0..2);
     let report = rehearsal.run(0, &restore).unwrap();
-    rehearsal.run(1, printed(&report, "rejoin")).unwrap();
+    let refusal = rehearsal.run(1, printed(&report, "rejoin")).unwrap_err();
+    rehearsal.run(1, printed(&refusal, "--discard-newer")).unwrap();
     (0..2).for_each(|index| rehearsal.cluster.restart(index));
     assert_eq!(rehearsal.value(1).await, "saved");
     wait_for_voters(&rehearsal.cluster, 2, 0).await;
@@ -320,7 +333,7 @@ async fn a_rehearsal_on_other_hosts_leaves_production_alone() {
 #[ignore = "long"]
 async fn only_the_first_host_reads_the_backup() {
     let dir = tempfile::tempdir().unwrap();
-    let url = format!("file://{}/backups", dir.path().display());
+    let url = testkit::member::backup_target(&dir.path().join("backups"));
     let mut hosts = Hosts::start(dir.path(), 2, &[&format!("--backup-to={url}")]).await;
     let before = hosts.revision(0).await;
     let wait_for_puts = async |count: usize| {

@@ -87,7 +87,7 @@ async fn take_snapshot(lagging: &Lagging) -> BackupStatusResponse {
 }
 
 async fn start_with_backup(dir: &Path) -> Lagging {
-    let flag = format!("--backup-to=file://{}/backup", dir.display());
+    let flag = format!("--backup-to={}", testkit::member::backup_target(&dir.join("backup")));
     Lagging::start(dir, &[flag.as_str()]).await
 }
 

@@ -242,7 +242,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_backup_or_audit_log_that_the_configuration_file_overrides_is_reported() {
+fn a_backup_and_an_audit_log_apply_beside_a_configuration_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut spec = MemberSpec::new(dir.path());
     let initial = format!("m0=http://127.0.0.1:{}", spec.peer_port);
@@ -253,10 +253,41 @@ fn a_backup_or_audit_log_that_the_configuration_file_overrides_is_reported() {
         .as_mut()
         .expect("the file is named")
         .push(format!("--audit-log={}", path("audit")));
-    spec.environment.push(("ETCD_BACKUP_TO".to_owned(), path("backup")));
-    let log = spec.start().log_text();
-    for flag in ["--audit-log", "--backup-to"] {
-        assert!(log.contains(&format!("{flag} has no effect beside --config-file")), "{log}");
+    let target = testkit::member::backup_target(path("backup").as_ref());
+    spec.environment.push(("ETCD_BACKUP_TO".to_owned(), target));
+    let member = spec.start();
+    let metrics = testkit::requests::http(&member.endpoint, "GET /metrics HTTP/1.1").expect("a response");
+    assert!(metrics.contains("quorate_backup_behind_seconds{") && Path::new(&path("audit")).exists());
+}
+
+#[test]
+fn a_check_of_the_settings_reads_their_files_and_creates_none() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("root-password"), " secret\n").expect("written");
+    for (flags, expected) in [
+        (
+            "--auto-tls --listen-client-urls=https://a:1 --advertise-client-urls=https://a:1",
+            "expected IP",
+        ),
+        (
+            "--peer-auto-tls --log-outputs=log --audit-log=audit --quota-backend-bytes=4GiB",
+            "are valid",
+        ),
+        ("--client-crl-file=missing.crl", "missing.crl"),
+        ("--bootstrap-auth-dir=.", "a blank at one end"),
+        ("--auth-token=jwt,priv-key=missing.key,sign-method=RS256", "Error"),
+        (
+            "--client-cert-auth --listen-client-urls=http://0.0.0.0:1 --advertise-client-urls=http://a:1",
+            "admits anybody",
+        ),
+    ] {
+        let mut command = Command::new(testkit::member::etcd_binary());
+        command.arg("--check-config").args(flags.split(' ')).current_dir(&dir);
+        let output = command.output().expect("it runs");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(text.contains(expected), "{flags}: {text}");
+        assert_eq!(output.status.success(), expected == "are valid", "{flags}: {text}");
+        assert_eq!(fs::read_dir(&dir).expect("a directory").count(), 1, "{flags}");
     }
 }
 

@@ -181,6 +181,30 @@ async fn certificates_and_crls_are_reloaded_without_a_restart() {
     assert!(member.terminate().success());
 }
 
+#[tokio::test]
+async fn a_valid_crl_closes_the_connections_that_it_lists_and_no_others() {
+    let (dir, ca) = (tempfile::tempdir().expect("a directory"), test_ca());
+    ca.issue("bob", &["bob.example"], ClientAuth, 0xac);
+    ca.revoke("revoked.pem", 0xaa);
+    let spec = mtls_spec(dir.path(), &ca).with(&[&format!("--client-crl-file={}", ca.path("revoked.pem"))]);
+    let member = start(&spec, &ca).await;
+    let connect = async |name| grpc(&member.endpoint, ca.client(Some(name))).await.expect("a connection");
+    let (alice, bob) = (connect("alice").await, connect("bob").await);
+    assert!(put(&alice).await.is_ok() && put(&bob).await.is_ok());
+
+    // The warning shows that the connections were examined while the list was unreadable.
+    std::fs::write(ca.path("revoked.pem"), "half a list").expect("written");
+    let other = TestCa::new();
+    std::fs::copy(other.path("ca.pem"), ca.path("ca.pem")).expect("copied");
+    wait_for_log(&member, "no longer trusted", 2).await;
+    assert!(put(&alice).await.is_ok() && put(&bob).await.is_ok());
+
+    ca.revoke("revoked.pem", 0xab);
+    let is_closed = async || testkit::wait::ensure(put(&alice).await.is_err(), "it is open");
+    testkit::wait::until(is_closed, || member.log_text()).await;
+    assert!(put(&bob).await.is_ok());
+}
+
 /// Without a CA, `--client-cert-auth` has no effect, as in etcd.
 #[tokio::test]
 async fn auto_tls_serves_a_self_signed_certificate() {

@@ -240,8 +240,8 @@ async fn invalid_handshakes_are_rejected() {
     let mut config = ca.client(None);
     config.alpn_protocols.clear();
     let stream = until(async || handshake(&secure, config.clone(), "http/1.1").await, || member.log_text()).await;
-    // Over TLS, the host whitelist does not apply. A WebSocket is accepted from any origin.
-    let mut socket = open(stream, "/v3/watch", "Origin: http://b.example\r\n").await;
+    // Over TLS, the host whitelist does not apply.
+    let mut socket = open(stream, "/v3/watch", "Origin: http://a.example\r\n").await;
     send_json(&mut socket, watch("aw==")).await;
     receive_json(&mut socket).await.expect("a response");
 
@@ -249,6 +249,10 @@ async fn invalid_handshakes_are_rejected() {
     for (lines, status) in [
         (format!("GET /v3/watch HTTP/1.1\r\n{upgrade}{VERSION}{KEY}"), 421),
         (format!("GET http://example.com/v3/watch HTTP/1.1\r\n{upgrade}{VERSION}{KEY}"), 101),
+        (
+            format!("GET http://example.com/v3/watch HTTP/1.1\r\nOrigin: http://b.example\r\n{upgrade}{VERSION}{KEY}"),
+            403,
+        ),
         (format!("POST http://example.com/v3/watch HTTP/1.1\r\n{upgrade}{VERSION}{KEY}"), 405),
         (format!("GET http://example.com/v3/watch HTTP/1.1\r\n{upgrade}{KEY}"), 400),
         (format!("GET http://example.com/v3/watch HTTP/1.1\r\n{upgrade}{VERSION}"), 400),

@@ -1,14 +1,13 @@
 //! The `file://` target: a directory, usually on a network share.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use url::Url;
-use world::{Disk as _, OsDisk};
 
 use super::{Item, Store, Upload};
 
@@ -47,17 +46,20 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
 }
 
 impl Store for DirectoryStore {
-    fn exists(&self) -> io::Result<bool> {
-        self.root.try_exists().map_err(|error| with_path(&self.root, &error))
-    }
-
     fn create_folder(&self, dir: &str) -> io::Result<()> {
         let dir = self.root.join(dir);
-        let created = OsDisk::default().create_dir_durably(&dir, DIR_MODE);
-        created.map_err(|(_, error)| with_path(&dir, &error))
+        match DirBuilder::new().mode(DIR_MODE).create(&dir) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(with_path(&dir, &error)),
+            _ => sync(&self.root),
+        }
     }
 
+    /// A missing root may be a share that is not mounted. So it is an error, and nothing creates it.
     fn folders(&self) -> io::Result<Vec<String>> {
+        if !self.root.try_exists().map_err(|error| with_path(&self.root, &error))? {
+            let text = "the directory does not exist: mount its share, or create it for a new backup";
+            return Err(with_path(&self.root, &io::Error::new(ErrorKind::NotFound, text)));
+        }
         let entries = self.entries(&self.root)?;
         let dirs = entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         Ok(dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect())
@@ -195,6 +197,11 @@ mod tests {
     fn files_appear_atomically() {
         let temp = tempfile::tempdir().unwrap();
         let target = Target::open(&format!("file://{}/new/below", temp.path().display())).unwrap();
+        assert!(
+            target.dirs().is_err() && target.put("a/1", b"one").is_err(),
+            "nothing creates the root"
+        );
+        fs::create_dir_all(temp.path().join("new/below")).unwrap();
         assert_eq!((target.dirs().unwrap().len(), target.list("a", "").unwrap().len()), (0, 0));
         drop(target.write("b/1", 0).unwrap());
         target.put("a/2", b"two").unwrap();

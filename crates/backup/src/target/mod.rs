@@ -60,11 +60,6 @@ pub trait Store: Send + Sync {
         paths.iter().try_for_each(|path| self.remove(path))
     }
 
-    /// False if the root directory is missing, as when a share is not mounted.
-    fn exists(&self) -> io::Result<bool> {
-        Ok(true)
-    }
-
     /// Creates a directory. Writes do not create one, so that they fail when a share is unmounted.
     fn create_folder(&self, _folder: &str) -> io::Result<()> {
         Ok(())

@@ -36,6 +36,8 @@ pub struct Observation {
     pub rank: u32,
     /// The cluster has no other member.
     pub is_alone: bool,
+    /// Whether another member encrypts its backup. `None` until they have had the time to say.
+    pub do_peers_encrypt: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,8 +109,7 @@ pub enum Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// `None` if the target's directory does not exist.
-    Histories(Option<Vec<HistoryName>>),
+    Histories(Vec<HistoryName>),
     Objects(Vec<Item>),
     Pinned(Position),
     Done,
@@ -124,12 +125,11 @@ impl TargetRequest {
             upload.finish().map(|()| Response::Done)
         };
         match self {
-            TargetRequest::ListHistories if !target.store().exists()? => Ok(Response::Histories(None)),
             TargetRequest::ListHistories => {
                 let names = target.store().folders()?;
-                Ok(Response::Histories(Some(
+                Ok(Response::Histories(
                     names.iter().filter_map(|name| HistoryName::parse(name)).collect(),
-                )))
+                ))
             }
             TargetRequest::List { history, after } => list(target, *history, after).map(Response::Objects),
             TargetRequest::Create { history, meta } => {
@@ -184,6 +184,8 @@ pub enum Effect {
     /// Carry out the request, then call `Uploader::finish`.
     Start(Lane, Request),
     Save(State),
+    /// Propose an entry that changes nothing.
+    Extend,
     Log(Event),
 }
 
@@ -206,6 +208,8 @@ pub struct Status {
     pub snapshot_due_since: Option<Duration>,
     /// The WAL must keep the entries from this index on.
     pub needed_index: u64,
+    /// The histories of earlier clusters that are past the retention, with their sizes in bytes.
+    pub retirable: Vec<(HistoryName, u64)>,
     pub failures: u64,
     pub segment_bytes: u64,
     /// The last failure that is not resolved.

@@ -20,12 +20,14 @@ use crate::{History, HistoryName, Moment};
 /// A new history begins with the last request among this many entries, by which other members recognize it.
 const ANCHOR_ENTRIES: u64 = 16;
 
+pub(super) const HELD_BACK: &str = "this member uploads nothing, because it has no --backup-recipients, unlike another member \
+    or a history at its target. Set them; or to end the encryption, give all members another --backup-to";
+
 /// A listing of the target's histories.
 pub(crate) struct Survey {
     began: Duration,
     names: Vec<HistoryName>,
     expires: Duration,
-    is_missing: bool,
 }
 
 pub(crate) fn offset(first: u64) -> String {
@@ -75,7 +77,8 @@ impl Uploader {
             Verdict::Own | Verdict::Pending => true,
             // A newer one may turn out to be the successor that another member has begun.
             Verdict::Unknown => Some(name) > self.current,
-            Verdict::Unrelated => false,
+            // Its links, which may name the current history, precede its data.
+            Verdict::Unrelated => Some(name) > self.current && tracked.history.is_empty(),
         };
         tracked.fully_listed.is_none() || (is_relevant && tracked.audited < survey.began)
     }
@@ -88,15 +91,7 @@ impl Uploader {
         first.map_or_else(String::new, |segment| offset(segment.first))
     }
 
-    pub(super) fn surveyed(&mut self, names: Option<Vec<HistoryName>>, began: Duration) {
-        if names.is_none() && self.state.verified.is_some() {
-            self.histories.clear();
-            return self.fail(format!(
-                "{} held this member's backup, but no longer exists: mount it, or create the directory to begin again",
-                self.settings.target
-            ));
-        }
-        let (is_missing, mut names) = (names.is_none(), names.unwrap_or_default());
+    pub(super) fn surveyed(&mut self, mut names: Vec<HistoryName>, began: Duration) {
         names.sort_unstable();
         self.histories.retain(|name, _| names.contains(name));
         let period = match self.current {
@@ -104,12 +99,8 @@ impl Uploader {
             None => self.settings.timing.takeover,
         };
         let expires = self.now + period;
-        self.survey = Some(Survey {
-            began,
-            names,
-            expires,
-            is_missing,
-        });
+        self.survey = Some(Survey { began, names, expires });
+        self.failures += u64::from(self.is_held_back());
     }
 
     pub(super) fn audited(&mut self, name: HistoryName, after: &str, items: &[Item], began: Duration) {
@@ -153,8 +144,44 @@ impl Uploader {
             .is_some_and(|tracked| tracked.history.tip() >= self.timeline.applied())
         {
             self.recovered();
+            self.show_life();
+        }
+        if self.is_held_back() != self.was_held_back {
+            self.was_held_back ^= true;
+            let message = if self.was_held_back {
+                HELD_BACK
+            } else {
+                "this member backs up again"
+            };
+            self.log(Severity::Warning, message, &[]);
         }
         Ok(())
+    }
+
+    /// Whether this member would write in plain text what is meant to be encrypted.
+    pub(super) fn is_held_back(&self) -> bool {
+        let mut later = self.histories.values().filter(|it| Some(it.history.name) > self.current);
+        let is_encrypted = |tracked: &Tracked| tracked.history.meta.is_some_and(|meta| meta.recipients != 0);
+        self.settings.meta.recipients == 0 && (self.do_peers_encrypt == Some(true) || later.any(is_encrypted))
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        let knows_peers = self.is_alone || self.do_peers_encrypt.is_some();
+        self.settings.meta.recipients != 0 || (knows_peers && !self.is_held_back())
+    }
+
+    /// Another cluster's history that links to all of this one counts as its successor, as after a rehearsal. One more
+    /// entry shows that this cluster still runs, so that a restore asks which is meant.
+    fn show_life(&mut self) {
+        let Some(own) = self.writable().map(|own| &own.history).filter(|own| own.tip() > self.extended_from) else {
+            return;
+        };
+        let others = self.histories.values().filter(|other| other.history.cluster() != own.cluster());
+        let mut links = others.filter_map(|other| other.history.link_to(own.name));
+        if links.any(|link| link.tip >= own.tip()) && self.rank == 0 {
+            self.extended_from = own.tip();
+            self.effects.push(Effect::Extend);
+        }
     }
 
     fn switch_to(&mut self, history: Option<HistoryName>) {
@@ -207,7 +234,7 @@ impl Uploader {
             }
             Verdict::Own | Verdict::Unrelated => true,
         };
-        survey.began >= self.turn() && self.histories.values().all(is_settled)
+        self.may_write() && survey.began >= self.turn() && self.histories.values().all(is_settled)
     }
 
     fn begin_history(&mut self, log: &mut dyn Log) -> Result<(), String> {
@@ -247,10 +274,6 @@ impl Uploader {
                            that the target is mounted, and that nothing else deletes from it";
             self.log(Severity::Warning, message, &[("history", &lost)]);
         }
-        if self.survey.as_ref().is_some_and(|survey| survey.is_missing) {
-            let message = "created the backup's directory: if it should be on a share, check that the share is mounted";
-            self.log(Severity::Warning, message, &[]);
-        }
         let mut tracked = Tracked::created(name, start, self.now);
         tracked.add(self.settings.meta.to_string(), self.now);
         tracked.verdict = Verdict::Own;
@@ -269,11 +292,8 @@ impl Uploader {
             .values()
             .map(|tracked| &tracked.history)
             .filter(|other| other.name != own);
-        let (related, unrelated): (Vec<_>, Vec<_>) = others
-            .filter(|other| !other.is_empty())
-            .partition(|other| parents.contains_key(&other.name));
-        let was_encrypted = related.iter().any(|other| other.meta.is_some_and(|meta| meta.recipients != 0));
-        let unrelated: Vec<String> = unrelated.iter().map(|other| other.name.to_string()).collect();
+        let unrelated = others.filter(|other| !other.is_empty() && !parents.contains_key(&other.name));
+        let unrelated: Vec<String> = unrelated.map(|other| other.name.to_string()).collect();
         if !unrelated.is_empty() {
             let message = "the backup's target holds unrelated histories. They are left untouched, and a restore must \
                            name one. If this member has lost its data, restore one of them";
@@ -283,10 +303,6 @@ impl Uploader {
             let message = "another cluster was restored from the same backup before. Restores now prefer this \
                            cluster's history; delete the other one if it is no longer needed";
             self.log(Severity::Warning, message, &[("history", name)]);
-        }
-        if was_encrypted && self.settings.meta.recipients == 0 {
-            let message = "the backup was encrypted, but this member has no --backup-recipients: writing plain text";
-            self.log(Severity::Warning, message, &[("history", &own)]);
         }
     }
 
@@ -426,6 +442,39 @@ mod tests {
             member.restart(Duration::ZERO);
             (0..10).for_each(|_| member.step());
             assert_eq!(member.uploader.current == first, is_continued);
+        }
+    }
+
+    #[test]
+    fn plain_text_waits_until_no_peer_encrypts() {
+        let mut member = Member::new();
+        for (do_peers_encrypt, tip) in [(None, 1), (Some(true), 1), (Some(false), 4)] {
+            member.do_peers_encrypt = Some(do_peers_encrypt);
+            member.write_and_run(10);
+            assert_eq!(member.verify(), tip, "{do_peers_encrypt:?}");
+            assert_eq!(member.uploader.obstacle().is_some(), do_peers_encrypt == Some(true));
+        }
+    }
+
+    #[test]
+    fn no_plain_history_begins_or_continues_after_an_encrypted_one() {
+        let mut member = Member::new();
+        let (plain, state) = (member.target.clone(), member.saved.clone());
+        let recipients = crate::Recipients::parse(&[age::pq::Identity::generate().to_public().to_string()]).unwrap();
+        member.uploader.settings.meta.recipients = recipients.id();
+        member.target = plain.clone().sealed_for(recipients);
+        member.restart(Duration::from_secs(5));
+        member.write_and_run(10);
+        let histories = member.histories();
+        assert_eq!(histories.len(), 2);
+
+        (member.target, member.uploader.settings.meta.recipients) = (plain, 0);
+        for (state, cluster) in [(member.saved.clone(), 1), (state, 1), (State::default(), 2)] {
+            (member.saved, member.uploader.settings.meta.cluster) = (state, cluster);
+            member.restart(Duration::from_secs(5));
+            member.write_and_run(60);
+            assert_eq!(member.histories(), histories);
+            assert_eq!(member.uploader.obstacle().as_deref(), Some(HELD_BACK));
         }
     }
 

@@ -10,6 +10,7 @@ use super::timeline::millis;
 use super::tracked::{COMPARED_ENTRIES, Tracked};
 use super::{Lane, Log, LogError, MAX_SEGMENT_BYTES, Request, Severity, TargetRequest, Task, Uploader};
 use crate::HistoryName;
+use crate::history::deletion_order;
 use crate::object::{Link, Object, Relation, SegmentObject, SnapshotObject};
 use crate::target::Item;
 
@@ -39,6 +40,8 @@ pub(crate) struct Schedule {
     /// The first indexes of gaps that the WAL cannot fill.
     abandoned: BTreeSet<u64>,
     delete_at: Duration,
+    /// See [`super::Status::retirable`].
+    pub retirable: Vec<(HistoryName, u64)>,
 }
 
 impl Uploader {
@@ -103,20 +106,24 @@ impl Uploader {
         let may_delete = self.segments.is_active && self.now >= self.maintenance.delete_at;
         let mut deletions = Vec::new();
         let mut relist = Vec::new();
+        // Silence does not prove that another cluster is gone.
+        let is_own = |parent: &&Tracked| parent.history.cluster() == current.history.cluster();
+        let (own, others): (Vec<_>, Vec<_>) = self.expired_parents(current).partition(is_own);
+        let retirable = others.iter().map(|it| (it.history.name, it.history.bytes)).collect();
         if may_delete && current.restorable.is_some() {
             deletions.push((name, self.obsolete(current)));
-            for parent in self.expired_parents(current) {
+            for parent in own {
                 // Its listing must be recent enough to show that no cluster still writes to it.
                 match parent
                     .fully_listed
                     .is_some_and(|at| self.now < at + self.settings.timing.audit_valid)
                 {
-                    true => deletions.push((parent.history.name, deletion_order(parent))),
+                    true => deletions.push((parent.history.name, deletion_order(parent.files().cloned().collect()))),
                     false => relist.push(parent.history.name),
                 }
             }
         }
-        self.maintenance.is_unrepairable = is_unrepairable;
+        (self.maintenance.is_unrepairable, self.maintenance.retirable) = (is_unrepairable, retirable);
         self.chores.retain(|(_, chore)| matches!(chore, Chore::Merge { .. }));
         for gap in gaps {
             self.failures += 1;
@@ -265,17 +272,6 @@ impl Uploader {
             }
         }
     }
-}
-
-/// An interrupted deletion leaves a history that has no snapshot, and still has its meta object.
-fn deletion_order(parent: &Tracked) -> Vec<String> {
-    let mut files: Vec<String> = parent.files().cloned().collect();
-    files.sort_by_key(|file| {
-        ["snapshot-", "log-", "parent-", "meta-"]
-            .iter()
-            .position(|kind| file.starts_with(kind))
-    });
-    files
 }
 
 #[cfg(test)]

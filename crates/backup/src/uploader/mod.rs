@@ -147,6 +147,11 @@ pub struct Uploader {
     /// When the rank last fell.
     promoted_at: Duration,
     is_alone: bool,
+    do_peers_encrypt: Option<bool>,
+    /// As last logged.
+    was_held_back: bool,
+    /// The end of the current history at the last [`Effect::Extend`].
+    extended_from: u64,
     is_stopping: bool,
     timeline: Timeline,
     survey: Option<Survey>,
@@ -182,6 +187,9 @@ impl Uploader {
             rank: 0,
             promoted_at: Duration::ZERO,
             is_alone: false,
+            do_peers_encrypt: None,
+            was_held_back: false,
+            extended_from: 0,
             is_stopping: false,
             timeline: Timeline::default(),
             survey: None,
@@ -220,6 +228,7 @@ impl Uploader {
             self.promoted_at = observation.at;
         }
         (self.rank, self.is_alone) = (observation.rank, observation.is_alone);
+        self.do_peers_encrypt = observation.do_peers_encrypt;
         self.timeline.observe(observation);
     }
 
@@ -238,6 +247,7 @@ impl Uploader {
             has_all && (tracked.restorable.is_some() || !self.snapshots.is_running())
         };
         self.outage.as_ref().is_some_and(|outage| outage.retry_at > self.now)
+            || self.is_held_back()
             || self.writable().is_some_and(is_complete)
     }
 
@@ -294,7 +304,13 @@ impl Uploader {
         let tracked = self.histories.get(&self.current?)?;
         let is_fresh = self.survey.is_some() && self.now < tracked.audited + self.settings.timing.audit_valid;
         let is_rechecked = self.outage.as_ref().is_none_or(|outage| tracked.audited >= outage.retry_at);
-        (tracked.verdict == Verdict::Own && is_fresh && is_rechecked).then_some(tracked)
+        (tracked.verdict == Verdict::Own && is_fresh && is_rechecked && self.may_write()).then_some(tracked)
+    }
+
+    /// Why this member cannot upload.
+    fn obstacle(&self) -> Option<String> {
+        let held_back = || self.is_held_back().then(|| lineage::HELD_BACK.to_owned());
+        self.outage.as_ref().map(|outage| outage.error.clone()).or_else(held_back)
     }
 
     /// How long to wait for the member of the next lower rank. It needs a listing and an upload before anything shows.

@@ -46,8 +46,10 @@ impl Uploader {
         if let Some((position, pinned_at)) = self.snapshots.pinned {
             return self.upload_pinned(log, position, pinned_at);
         }
-        if let Some(outage) = self.outage.as_ref().filter(|_| self.snapshots.is_requested()) {
-            self.snapshots.served = (self.snapshots.requested, Some(outage.error.clone()));
+        if self.snapshots.is_requested()
+            && let Some(error) = self.obstacle()
+        {
+            self.snapshots.served = (self.snapshots.requested, Some(error));
         }
         let Some(tracked) = self.writable().filter(|tracked| !tracked.history.is_empty()) else {
             return;

@@ -36,11 +36,8 @@ impl Uploader {
             needed_index: self.needed_index(),
             failures: self.failures,
             segment_bytes: self.segment_bytes,
-            error: self
-                .outage
-                .as_ref()
-                .map(|outage| outage.error.clone())
-                .or_else(|| self.snapshots.error.clone()),
+            error: self.obstacle().or_else(|| self.snapshots.error.clone()),
+            retirable: self.maintenance.retirable.clone(),
             served: self.snapshots.served.clone(),
         }
     }
@@ -56,6 +53,9 @@ impl Uploader {
     }
 
     fn complete_until(&self) -> Option<Duration> {
+        if self.is_held_back() {
+            return None;
+        }
         let tracked = self.tracked()?;
         let until = self.timeline.complete_until(tracked.restorable?)?;
         let until = until.min(tracked.audited + self.settings.timing.audit_valid);

@@ -46,6 +46,8 @@ pub(crate) struct Member {
     /// Each entry creates a revision.
     pub applied: u64,
     pub rank: u32,
+    /// With a value, the member has peers.
+    pub do_peers_encrypt: Option<Option<bool>>,
     pub upload: Option<TargetRequest>,
     /// When the process started, in milliseconds since 1970.
     pub started: u64,
@@ -75,6 +77,7 @@ impl Member {
             now: Duration::ZERO,
             applied: 1,
             rank: 0,
+            do_peers_encrypt: None,
             upload: None,
             started: 1_800_000_000_000,
             latency: Duration::ZERO,
@@ -92,13 +95,14 @@ impl Member {
     pub(crate) fn step(&mut self) {
         self.now += STEP;
         self.uploader.observe(&Observation {
+            do_peers_encrypt: self.do_peers_encrypt.flatten(),
             at: self.now,
             wall: self.started + self.now.as_millis() as u64,
             applied: self.position(),
             consistent_index: self.position().index,
             confirmed: Some(self.now),
             rank: self.rank,
-            is_alone: true,
+            is_alone: self.do_peers_encrypt.is_none(),
         });
         for effect in self.uploader.step(self.now, &mut self.wal) {
             match effect {
@@ -114,6 +118,7 @@ impl Member {
                     self.uploader.finish(self.now, lane, Ok(response));
                 }
                 Effect::Save(state) => self.saved = state,
+                Effect::Extend => self.applied += 1,
                 Effect::Log(_) => {}
             }
         }

@@ -149,6 +149,7 @@ mod tests {
             confirmed: is_confirmed.then_some(at),
             rank: 0,
             is_alone: true,
+            do_peers_encrypt: None,
             consistent_index: index,
         });
     }
@@ -179,6 +180,7 @@ mod tests {
                 confirmed: None,
                 rank: 0,
                 is_alone: true,
+                do_peers_encrypt: None,
                 consistent_index: index.max(10),
             });
         }

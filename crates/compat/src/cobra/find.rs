@@ -129,26 +129,11 @@ fn suggestions<R>(command: &'static Command<R>, word: &OsStr) -> String {
         .iter()
         .filter(|subcommand| !subcommand.hidden)
         .map(|subcommand| subcommand.name())
-        .filter(|name| name.starts_with(&word) || edit_distance(&word, name) <= 2)
+        .filter(|name| name.starts_with(&word) || strsim::levenshtein(&word, name) <= 2)
         .collect();
     if similar.is_empty() {
         return String::new();
     }
     let lines: String = similar.iter().map(|name| format!("\t{name}\n")).collect();
     format!("\n\nDid you mean this?\n{lines}")
-}
-
-/// The Levenshtein distance.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, to) in b.iter().enumerate() {
-            let changed = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }

@@ -18,6 +18,7 @@ use compat::url::Url;
 use std::collections::BTreeSet;
 
 pub use value::ValueError;
+pub(crate) use value::with_unit;
 
 /// An accessor for the [`Config`] field that holds a flag's value.
 pub type Slot<T> = fn(&mut Config) -> &mut T;
@@ -29,8 +30,8 @@ pub enum Bind {
     Bool(Slot<bool>),
     /// Go's `int`.
     Int(Slot<i64>),
-    /// Go's `int64`, which differs from `Int` only in its type name.
-    Int64(Slot<i64>),
+    /// A number of bytes: Go's `int64`, or a size with a unit.
+    Size(Slot<i64>),
     /// Go's `uint`.
     Uint(Slot<u64>),
     /// etcd's `uint32` flag type, which reports the full `strconv` error.
@@ -84,6 +85,26 @@ pub enum YamlForm {
     Ignored,
 }
 
+/// Whose setting a flag is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Member,
+    /// All members should agree on it, so each reports it to the doctor.
+    Cluster(Shown),
+}
+
+/// How a member reports a setting of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shown {
+    Value,
+    /// Only whether it is set, because it names a place, which can differ between hosts, or hold credentials.
+    Presence,
+    /// A digest of its items in any order, because they name users or keys.
+    Digest,
+    /// Without the options after the first comma, which name files.
+    FirstItem,
+}
+
 /// The definition of a flag.
 #[derive(Clone, Copy)]
 pub struct Flag {
@@ -95,9 +116,16 @@ pub struct Flag {
     pub help: &'static str,
     pub yaml: Yaml,
     pub yaml_form: YamlForm,
+    pub scope: Scope,
+    /// Without it, data or access would be less protected. So it is never ignored (see `protections`).
+    pub protects: bool,
 }
 
-const fn flag(name: &'static str, bind: Bind, default: &'static str, help: &'static str) -> Flag {
+const fn of_cluster(name: &'static str, bind: Bind, default: &'static str, help: &'static str) -> Flag {
+    of_member(name, bind, default, help).shown(Shown::Value)
+}
+
+const fn of_member(name: &'static str, bind: Bind, default: &'static str, help: &'static str) -> Flag {
     Flag {
         name,
         bind,
@@ -105,18 +133,30 @@ const fn flag(name: &'static str, bind: Bind, default: &'static str, help: &'sta
         help,
         yaml: Yaml::Same,
         yaml_form: YamlForm::Usual,
+        scope: Scope::Member,
+        protects: false,
     }
 }
 
 const fn ignored(name: &'static str) -> Flag {
-    flag(name, Bind::Ignored, "", "").no_yaml()
+    of_member(name, Bind::Ignored, "", "").no_yaml()
 }
 
 const fn removed(name: &'static str, help: &'static str) -> Flag {
-    flag(name, Bind::Removed, "", help).no_yaml()
+    of_member(name, Bind::Removed, "", help).no_yaml()
 }
 
 impl Flag {
+    const fn shown(mut self, shown: Shown) -> Flag {
+        self.scope = Scope::Cluster(shown);
+        self
+    }
+
+    const fn protects(mut self) -> Flag {
+        self.protects = true;
+        self
+    }
+
     const fn yaml(mut self, path: &'static str) -> Flag {
         self.yaml = Yaml::At(path);
         self
@@ -185,7 +225,7 @@ pub fn all() -> impl Iterator<Item = &'static Flag> {
 }
 
 /// All flags, plus the settings that exist only in the configuration file.
-pub(crate) fn in_file() -> impl Iterator<Item = &'static Flag> {
+pub fn in_file() -> impl Iterator<Item = &'static Flag> {
     all().chain(file::FILE)
 }
 

@@ -42,6 +42,14 @@ fn flag_error(error: NumError) -> ValueError {
     }
 }
 
+/// A size such as `8GiB`.
+pub(crate) fn with_unit(text: &str) -> Option<i64> {
+    if !text.ends_with(char::is_alphabetic) {
+        return None;
+    }
+    parse_size::parse_size(text).ok()?.try_into().ok()
+}
+
 fn split(text: &str) -> impl Iterator<Item = String> {
     text.split(',').map(str::to_owned)
 }
@@ -54,8 +62,10 @@ impl Flag {
     pub fn set(&self, config: &mut Config, text: &str) -> Result<(), ValueError> {
         match self.bind {
             Bind::Bool(slot) => *slot(config) = strconv::parse_bool(text).map_err(flag_error)?,
-            Bind::Int(slot) | Bind::Int64(slot) => {
-                *slot(config) = strconv::parse_int(text, 0, 64).map_err(flag_error)?
+            Bind::Int(slot) => *slot(config) = strconv::parse_int(text, 0, 64).map_err(flag_error)?,
+            Bind::Size(slot) => {
+                let number = strconv::parse_int(text, 0, 64).map_err(flag_error);
+                *slot(config) = number.or_else(|error| with_unit(text).ok_or(error))?;
             }
             Bind::Uint(slot) | Bind::Uint64(slot) => {
                 *slot(config) = strconv::parse_uint(text, 0, 64).map_err(flag_error)?
@@ -83,6 +93,7 @@ impl Flag {
             // An empty value is accepted and changes nothing.
             Bind::Urls(slot) if text.is_empty() => drop(slot(config)),
             Bind::Urls(slot) => *slot(config) = url::parse_list(text)?,
+            Bind::Origins(slot) if text.is_empty() => slot(config).clear(),
             Bind::Origins(slot) => set_origins(slot(config), text)?,
             Bind::List(slot) => *slot(config) = split(text).collect(),
             Bind::Set(slot) => *slot(config) = split(text).collect(),
@@ -114,7 +125,7 @@ impl Flag {
         }
         match self.bind {
             Bind::Bool(slot) => slot(config).to_string(),
-            Bind::Int(slot) | Bind::Int64(slot) => slot(config).to_string(),
+            Bind::Int(slot) | Bind::Size(slot) => slot(config).to_string(),
             Bind::Uint(slot) | Bind::Uint64(slot) => slot(config).to_string(),
             Bind::Uint32(slot) => slot(config).to_string(),
             Bind::Duration(slot) | Bind::Period(slot) => slot(config).to_string(),

@@ -295,8 +295,9 @@ fn values_match_etcd() {
             panic!("{row}")
         };
         let unquoted = |json: &str| serde_json::from_str::<String>(json).unwrap();
-        // etcd refuses a duration with a unit. `docs/reference/differences.md` lists this difference.
+        // etcd refuses a duration or a size with a unit. `docs/reference/differences.md` lists this difference.
         let expected = match unquoted(text).trim_end() {
+            "quota-backend-bytes: 10GB" | "quota-backend-bytes: 8G" => ("taken", String::new()),
             "corrupt-check-time: 5s" | "corrupt-check-time: '5s'" | "corrupt-check-time: 1m" => {
                 ("taken", String::new())
             }

@@ -2,6 +2,7 @@
 
 mod absence;
 mod audit;
+mod backups;
 mod clients;
 mod connections;
 mod damage;
@@ -107,7 +108,8 @@ const RULES: &[Rule] = &[
     settings::local_client_urls,
     resources::several_crashes,
     proof::unreached,
-    storage::backup,
+    backups::unhealthy,
+    backups::stopped,
     audit::gaps,
     host::clock,
     resources::unclean_stop,
@@ -117,6 +119,7 @@ const RULES: &[Rule] = &[
     damage::repaired,
     shadow::promoted,
     rotation::unequal_cas,
+    settings::untrusted_clients,
     settings::expiring_certificates,
     quotas::not_enforced,
     quotas::covering_kubernetes,
@@ -126,7 +129,8 @@ const RULES: &[Rule] = &[
     membership::foreign_endpoints,
     membership::waiting_learners,
     membership::even_count,
-    storage::ephemeral_backup,
+    backups::ephemeral,
+    backups::retirable,
     proof::unverified,
     load::delays,
     shadow::trial,

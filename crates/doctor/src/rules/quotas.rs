@@ -118,9 +118,11 @@ pub(super) fn covering_kubernetes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Fi
                 "quorate_prefix_quota_exceeded_total{{action=\"accepted\",prefix=\"{prefix}\"}}"
             ))
         };
-        let mut prefixes = limits.filter_map(|(labels, _)| label(labels, "prefix"));
+        let labels: Vec<&str> = limits.filter_map(|(labels, _)| label(labels, "prefix")).collect();
+        let is_enforced = |label: &str| labels.contains(&label) && !only_warns(label);
+        let mut prefixes = (0..=OWN_KEYS.len()).map(|end| &OWN_KEYS[..end]);
         prefixes
-            .find(|prefix| OWN_KEYS.starts_with(prefix) && !only_warns(prefix))
+            .find(|prefix| is_enforced(prefix) || is_enforced(&api::quotas::id(prefix.as_bytes())))
             .map(str::to_owned)
     };
     let describe = |prefix: String| {

@@ -7,7 +7,7 @@ use api::pb::quorate::Failure;
 use super::connections::{Fault, Port, fault, is_local};
 use super::{Findings, finding, names, warning};
 use crate::cluster::{Cluster, MIN_REJECTIONS, Member};
-use crate::evidence::SHARED_FLAGS;
+use crate::evidence::{ADVERTISED_PEER_URLS, LISTEN_PEER_URLS, SHARED_FLAGS};
 use crate::metrics::QUOTA_BYTES;
 use crate::render::time;
 use crate::{Finding, Probe, Severity};
@@ -219,35 +219,39 @@ fn outlier<'c, 'e>(cluster: &'c Cluster<'e>, value: impl Fn(&Member<'e>) -> Opti
     })
 }
 
+/// Compares each flag that a member reports as the cluster's. For etcd, those are the few of `SHARED_FLAGS`.
 pub(super) fn unequal_flags(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    // An empty value selects the default.
-    let flags = SHARED_FLAGS.map(|(name, default)| {
-        (
-            name,
-            outlier(cluster, |member| {
-                member
-                    .flag(name)
-                    .map(|value| if value.is_empty() { default } else { value }.to_owned())
-            }),
-        )
-    });
-    let quota = outlier(cluster, |member| member.last(QUOTA_BYTES).map(|bytes| bytes.max(0.0).to_string()));
-    let describe = |name: &str, outlier: Option<Outlier<'_, '_>>| {
-        let Outlier { member, values } = outlier?;
+    const QUOTA: &str = "quota-backend-bytes";
+    let reports = cluster.responding().filter_map(|member| member.report());
+    let mut flags: BTreeMap<&str, &str> = reports.flat_map(|it| &it.flags).map(|flag| (&*flag.name, "")).collect();
+    flags.extend(SHARED_FLAGS);
+    flags.insert(QUOTA, "");
+    // `audit-gap` covers the audit log.
+    flags.retain(|name, _| ![ADVERTISED_PEER_URLS, LISTEN_PEER_URLS, "audit-log"].contains(name));
+    let describe = |(name, default): (&str, &str)| {
+        let value = |member: &Member<'_>| match (name, member.flag(name)) {
+            (QUOTA, _) => member.last(QUOTA_BYTES).map(|bytes| bytes.max(0.0).to_string()),
+            // An empty value selects the default.
+            (_, Some("")) if default.is_empty() => Some("empty".to_owned()),
+            (_, Some("")) => Some(default.to_owned()),
+            (_, value) => value.map(str::to_owned),
+        };
+        let Outlier { member, values } = outlier(cluster, value)?;
         let advice = "Give all members the same value. Restart one at a time, and run `etcdctl doctor` in between.";
-        Some(finding(
-            "unequal-flags",
-            Severity::Warning,
-            Some(member),
-            &format!("--{name} is {values}."),
-            advice,
-        ))
+        Some(warning("unequal-flags", member, &format!("--{name} is {values}."), advice))
     };
-    flags
-        .into_iter()
-        .chain([("quota-backend-bytes", quota)])
-        .filter_map(|(name, outlier)| describe(name, outlier))
-        .collect()
+    flags.into_iter().filter_map(describe).collect()
+}
+
+/// Their clients work only until they lose those connections.
+pub(super) fn untrusted_clients(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let evidence = format!("It no longer accepts the certificate of {}.", member.untrusted_connections()?);
+        let advice = "Search its log for \"no longer trusted\". Give those clients current certificates, and restart \
+                      them before you restart the member.";
+        Some(warning("client-untrusted", member, &evidence, advice))
+    };
+    cluster.responding().filter_map(describe).collect()
 }
 
 pub(super) fn unequal_versions(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {

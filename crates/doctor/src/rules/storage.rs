@@ -21,9 +21,6 @@ const MAX_UNCOMPACTED_REVISIONS: f64 = 50_000.0;
 /// Without a compaction for this long, none is running.
 const COMPACTION_SECONDS: f64 = 7200.0;
 const KUBERNETES_COMPACTION_SECONDS: f64 = 900.0;
-/// The thresholds of the alerts `EtcdBackupBehind` and `EtcdBackupSnapshotOverdue`.
-const BACKUP_BEHIND_SECONDS: f64 = 60.0;
-const SNAPSHOT_OVERDUE_SECONDS: f64 = 3600.0;
 
 /// The statuses that list the current alarms. A member that is cut off may have missed their end.
 fn statuses<'e>(cluster: &Cluster<'e>) -> Vec<&'e Status> {
@@ -395,61 +392,4 @@ pub(super) fn defragmenting(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
     };
     let members = cluster.responding().filter(is_blocked);
     members.map(|member| warning("defragmenting", member, evidence, advice)).collect()
-}
-
-/// What one member reports about a backup target.
-struct BackupView<'c, 'e> {
-    member: &'c Member<'e>,
-    problem: Option<String>,
-}
-
-/// Several members can back up to the same target. It is healthy if any of them reports no problem.
-pub(super) fn backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    let mut targets = BTreeMap::<&str, Vec<BackupView<'_, '_>>>::new();
-    for member in cluster.all() {
-        let status = member.report().and_then(|report| report.backup.as_ref());
-        let Some((labels, behind)) = member
-            .scrapes()
-            .last()
-            .and_then(|scrape| scrape.each("quorate_backup_behind_seconds").next())
-        else {
-            continue;
-        };
-        let overdue = member.last("quorate_backup_snapshot_overdue_seconds").unwrap_or(0.0);
-        let problem = match status.filter(|status| !status.error.is_empty()) {
-            Some(status) => Some(format!("is failing, and {} behind: {}", time(behind), status.error)),
-            None if behind > BACKUP_BEHIND_SECONDS => Some(format!("is {} behind", time(behind))),
-            None => {
-                (overdue > SNAPSHOT_OVERDUE_SECONDS).then(|| format!("has a snapshot overdue by {}", time(overdue)))
-            }
-        };
-        targets
-            .entry(label(labels, "target").unwrap_or_default())
-            .or_default()
-            .push(BackupView { member, problem });
-    }
-    let describe = |target: &str, views: &[BackupView<'_, '_>]| {
-        if views.iter().any(|view| view.problem.is_none()) {
-            return None;
-        }
-        let BackupView { member, problem } = views.first()?;
-        let advice =
-            "Run `etcdctl backup status --cluster`, and check that the target is reachable, writable and not full.";
-        Some(warning(
-            "backup-unhealthy",
-            member,
-            &format!("The backup to {target} {}.", problem.as_ref()?),
-            advice,
-        ))
-    };
-    targets.iter().filter_map(|(target, views)| describe(target, views)).collect()
-}
-
-pub(super) fn ephemeral_backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    let evidence = "Its backup is in the container's own file system, and is deleted with the container.";
-    let advice = "Mount a volume at the directory of --backup-to, or use an object store.";
-    let members = cluster.all().filter(|member| member.last("quorate_backup_ephemeral") == Some(1.0));
-    members
-        .map(|member| warning("backup-ephemeral", member, evidence, advice))
-        .collect()
 }

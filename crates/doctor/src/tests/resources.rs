@@ -88,10 +88,37 @@ fn states_of_a_member_are_findings() {
         ("quorate_quarantined{evidence=\"hash\"}", "member-quarantined m2"),
         ("quorate_unclean_start", "unclean-stop m2"),
         ("quorate_backup_ephemeral", "backup-ephemeral m2"),
+        ("quorate_backup_stopped", "backup-stopped "),
+        ("quorate_untrusted_client_connections", "client-untrusted m2"),
         ("quorate_audit_written_records_total", "audit-gap m1, audit-gap m3"),
     ] {
         assert_eq!([0.0, 1.0].map(|value| found_with(&[(series, [value; 2])])), ["", expected]);
     }
+}
+
+#[test]
+fn a_lasting_backup_error_counts_beside_a_healthy_uploader() {
+    for (behind, expected) in [(2.0, &[][..]), (30.0, &["backup-unhealthy m2"])] {
+        let mut evidence = healthy();
+        for (id, behind) in [(1, 0.0), (2, behind)] {
+            set(&mut evidence, id, "quorate_backup_behind_seconds{target=\"s3://b\"}", [behind; 2]);
+        }
+        report(&mut evidence, 2).backup = Some(BackupStatusResponse {
+            error: "permission denied".to_owned(),
+            ..Default::default()
+        });
+        assert_eq!(found(&evidence), expected);
+    }
+}
+
+#[test]
+fn any_flag_that_members_report_is_compared() {
+    let mut evidence = healthy();
+    for (id, value) in [(1, "set"), (2, "unset"), (3, "set")] {
+        let (name, value) = ("a-new-flag".to_owned(), value.to_owned());
+        report(&mut evidence, id).flags.push(Flag { name, value });
+    }
+    assert_eq!(found(&evidence), ["unequal-flags m2"]);
 }
 
 #[test]

@@ -101,3 +101,11 @@ fn only_some_failures_show_that_no_member_runs_at_an_endpoint() {
     assert_eq!(inconclusive_failure(&joining), None);
     assert_eq!(inconclusive_failure(&healthy().probes[0]), None);
 }
+
+#[test]
+fn a_member_keeps_running_for_clients_that_could_not_connect_again() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, "quorate_untrusted_client_connections", [1.0; 2]);
+    assert!(matches!(verdict(&evidence, &["m2"]), Err(StopRefusal::NotNow(_))));
+    assert!(verdict(&evidence, &["m1"]).is_ok());
+}

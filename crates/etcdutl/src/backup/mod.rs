@@ -14,8 +14,11 @@ mod download;
 mod export;
 mod list;
 mod replay;
+mod retire;
 mod time;
 mod verify;
+
+pub(crate) use retire::retire;
 
 pub(crate) use list::{end, summary};
 

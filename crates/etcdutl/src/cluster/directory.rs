@@ -12,7 +12,7 @@ use super::description::{Client, Description, FORMAT, Generations, Host};
 use super::files::{
     Kind, Pending, create_directory, failed, lock, malformed, read, read_ca, read_certificates, read_if_present,
 };
-use super::{installer, settings};
+use super::{installer, revocation, settings, shared};
 use crate::Failure;
 
 const DESCRIPTION: &str = "cluster.json";
@@ -301,6 +301,7 @@ impl Directory {
         if self.has_new_ca {
             self.warn_of_shared_ca()?;
         }
+        let (shared, revoked) = (self.shared_settings()?, self.revoke([])?);
         let description = self.description.clone();
         let json = serde_json::to_string_pretty(&description).map_err(|error| Failure::new(error.to_string()))?;
         self.add(DESCRIPTION, json + "\n", Kind::Secret);
@@ -316,6 +317,10 @@ impl Directory {
                 self.add(&format!("hosts/{}/{}", host.name, role.bundle()), self.bundle(role)?, Kind::Public);
             }
             self.add_settings(host)?;
+            let file = format!("hosts/{}/etcd.conf", host.name);
+            let own = self.content(&self.path.join(&file))?.unwrap_or_default();
+            self.add(&file, shared::with_copy(&own, &shared), Kind::Secret);
+            self.add(&format!("hosts/{}/{}", host.name, revocation::FILE), revoked.clone(), Kind::Public);
             self.add(&format!("hosts/{}/etcd.service", host.name), settings::unit(), Kind::Public);
             self.add(
                 &format!("hosts/{}/install.sh", host.name),

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs this directory's files for the etcd service. Run it as root, on the host that the directory is named after.
 #
-# The first run also installs the settings, and starts the member. A later run replaces the certificates, and restarts nothing.
+# The first run also installs the settings, and starts the member. A later run replaces the certificates and the
+# settings of all hosts. It keeps what was added on this host, and restarts nothing.
 #
 #   --new-cluster    Let this member found an empty cluster, once. Give it only when you first install all hosts.
 #   --no-start       At the first run, do not start the member.
@@ -24,18 +25,32 @@ peer_names=@NAMES@
 generation=@GENERATION@
 # The checksums of the CA files and peer keys that this host may have had until now.
 known=@KNOWN@
+# How many certificates client.crl lists.
+revoked=@REVOKED@
 
 fail() {
   printf 'Error: %s\n' "$*" >&2
   exit 1
 }
 
-# Prints the last value of the variable $1 in the remaining files.
+# Prints the last value of the variable $1 in the remaining files. For the lines that check_plain accepts, that is systemd's.
 value() {
   variable=$1
   shift
-  sed -n "s/^[[:space:]]*$variable=//p" "$@" 2>/dev/null | tail -n 1 | tr -d "\"'\r"
+  sed -n "s/^[[:space:]]*${variable}[[:space:]]*=[[:space:]]*//p" "$@" 2>/dev/null | tail -n 1 |
+    sed "s/[[:space:]]*\$//; s/^'\\(.*\\)'\$/\\1/; t; s/^\"\\(.*\\)\"\$/\\1/"
 }
+
+# The checks below must not judge another value than the member uses.
+check_plain() { # FILE...
+  names='ETCD_(NAME|DATA_DIR|WAL_DIR|INITIAL_CLUSTER_TOKEN|INITIAL_ADVERTISE_PEER_URLS)[[:space:]]*='
+  found=$(LC_ALL=C grep -aHnsE "^[^#;=]*$names" "$@" |
+    LC_ALL=C grep -avE "^[^:]*:[0-9]*:[[:space:]]*${names}[[:space:]]*([^\"'\\\\]*|'[^']*'|\"[^\"\\\\]*\")[[:space:]]*\$" | head -n 1)
+  [ -z "$found" ] || fail "$found: write this line as NAME=VALUE or NAME='VALUE', without export, a backslash or a byte order mark."
+}
+
+variables() { sed -n 's/^[[:space:]]*\([A-Za-z_][A-Za-z0-9_]*\)[[:space:]]*=.*/\1/p' "$@" 2>/dev/null | sort -u; }
+shared='/# BEGIN the settings of all hosts/,/^# END the settings of all hosts/'
 
 installed() { value "$1" /etc/default/etcd $settings; }
 checksum() { cat "$@" 2>/dev/null | sha256sum | cut -c 1-16; }
@@ -55,6 +70,30 @@ adopt() { # VARIABLE...
     [ "$(installed "$it")" != "$wanted" ] || continue
     append $settings "$it" "$wanted"
     echo "Set $it=$wanted in $settings, for the next start."
+  done
+}
+
+# An own line that only repeats a shared one goes, because it would hide the next change. Values can be secret.
+install_shared_settings() {
+  install -g "$(id -g etcd)" -m 640 /dev/null $settings.new
+  sed -n "${shared}p" etcd.conf >$settings.new
+  own=$(sed "1s/^\xef\xbb\xbf//; ${shared}d" $settings 2>/dev/null || true)
+  for it in $(variables $settings.new); do
+    [ "$(printf '%s\n' "$own" | value "$it")" != "$(value "$it" $settings.new)" ] ||
+      own=$(printf '%s\n' "$own" | sed "/^[[:space:]]*${it}[[:space:]]*=/d")
+  done
+  printf '%s\n' "$own" >>$settings.new
+  for it in $(variables $settings $settings.new); do
+    [ "$(installed "$it")" = "$(value "$it" /etc/default/etcd $settings.new)" ] ||
+      echo "Changed $it in $settings. It applies after a restart: see etcdctl member ok-to-stop."
+  done
+  sync $settings.new
+  mv -f $settings.new $settings
+}
+
+report_differences() {
+  for it in $(variables etcd.conf $settings); do
+    [ "$(installed "$it")" = "$(value "$it" etcd.conf)" ] || echo "$it differs on this host, and was kept."
   done
 }
 
@@ -144,7 +183,14 @@ install_certificates() {
     install -o $owner -g "$(id -g etcd)" -m $mode "$file" /etc/etcd/.staged
     etcd_can -r "/etc/etcd/.staged/$file" || fail "the user etcd cannot read files in /etc/etcd. Check the owners and modes with: namei -l /etc/etcd"
   done
-  printf 'FORMAT=1\nGENERATION=%s\nVALID_FROM=%s\n' "$generation" "$valid_from" >/etc/etcd/.staged/rotation
+  # An older copy of this directory must not undo a revocation.
+  list=client.crl
+  if [ -s /etc/etcd/$list ] && [ "0$(value REVOKED /etc/etcd/rotation)" -gt "$revoked" ]; then
+    list=/etc/etcd/$list revoked=$(value REVOKED /etc/etcd/rotation)
+    echo "$list revokes more certificates than the one here, and was kept."
+  fi
+  install -m 644 $list /etc/etcd/.staged
+  printf 'FORMAT=1\nGENERATION=%s\nVALID_FROM=%s\nREVOKED=%s\n' "$generation" "$valid_from" "$revoked" >/etc/etcd/.staged/rotation
   # shellcheck disable=SC2086 # It is a list.
   if [ -e /etc/etcd/peer.pem ] && ! is_same $files; then
     install -d -m 700 /etc/etcd/previous
@@ -153,7 +199,7 @@ install_certificates() {
   fi
   # One process moves them all, because a handshake fails while a key does not match its certificate.
   # shellcheck disable=SC2086
-  (cd /etc/etcd/.staged && sync $files && mv -f $files rotation .. && sync ..)
+  (cd /etc/etcd/.staged && sync $files client.crl && mv -f $files client.crl rotation .. && sync ..)
   rmdir /etc/etcd/.staged
 }
 
@@ -201,13 +247,14 @@ renew() {
   fi
   install_certificates
   echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
+  install_shared_settings
   # These act only if the member loses its data, and then make it find its cluster instead of forming another.
   [ -n "$(installed ETCD_STRICT_BOOTSTRAP)" ] || adopt ETCD_STRICT_BOOTSTRAP
   [ "$(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" != existing ] || adopt ETCD_INITIAL_CLUSTER ETCD_INITIAL_CLUSTER_STATE
   [ $is_moving = no ] ||
     adopt ETCD_LISTEN_CLIENT_URLS ETCD_ADVERTISE_CLIENT_URLS ETCD_LISTEN_PEER_URLS ETCD_INITIAL_ADVERTISE_PEER_URLS ETCD_INITIAL_CLUSTER
   await_mounts
-  is_same etcd.conf || echo "$settings differs from the one here, and was kept."
+  report_differences
   [ ! -d "$data/member" ] || etcd_can -w "$data/member" ||
     echo "Warning: the user etcd cannot write to its data, so the member cannot start. Run: chown -R etcd: /var/lib/etcd '$data'"
   systemctl is-active --quiet etcd || echo "The member is not running, or not ready. To start it: systemctl enable --now etcd"
@@ -293,9 +340,10 @@ for argument; do
   esac
 done
 [ "$(id -u)" = 0 ] || fail "run this script as root."
-[ -d /run/systemd/system ] || fail "this host does not run systemd. Copy the .pem files to /etc/etcd, and start etcd with the variables of etcd.conf."
-for file in etcd.conf $files; do
+[ -d /run/systemd/system ] || fail "this host does not run systemd. Copy the .pem files and client.crl to /etc/etcd, and start etcd with the variables of etcd.conf."
+for file in etcd.conf client.crl $files; do
   [ -s "$file" ] || fail "$PWD/$file is missing or empty. Copy the directory again."
 done
+check_plain etcd.conf /etc/default/etcd $settings
 name=$(value ETCD_NAME etcd.conf)
 if grep -qsE '^[[:space:]]*(ETCD_[A-Z0-9_]+|DAEMON_ARGS)=' /etc/default/etcd $settings; then renew; else set_up; fi

@@ -103,7 +103,13 @@ impl Directory {
                 }
                 None => self.new_key(key_path, Kind::Key)?,
             };
+            let client = leaf.subject.sans.is_empty().then(|| leaf.owner.clone());
             let certificate = self.sign(&ca, leaf, &key)?;
+            if let Some(client) = client {
+                for issued in self.content(&path)?.into_iter().chain([certificate.clone().into_bytes()]) {
+                    self.record_issued(&client, &issued);
+                }
+            }
             self.pending.push(Pending::new(path, certificate, Kind::Public));
         }
         Ok(())

@@ -116,6 +116,12 @@ pub(crate) fn rebuild(path: &Path, copies: &[PathBuf], days: u64) -> Result<Dire
         cluster.sans.extend(other.sans);
     }
     let mut directory = Directory::create(path, cluster.clone())?;
+    for path in copies.iter().map(|copy| copy.join(super::revocation::FILE)) {
+        if let Some(content) = super::files::read_if_present(&path)? {
+            let list = x509::Revoked::read(&content).map_err(|reason| malformed(&path, reason))?;
+            directory.revoke(list.serials().map(<[u8]>::to_vec))?;
+        }
+    }
     directory.description.token = cluster.token;
     for (host, copy) in cluster.hosts.iter().zip(copies) {
         for file in installer::FILES.into_iter().chain(["etcd.conf"]) {

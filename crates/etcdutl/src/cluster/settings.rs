@@ -59,27 +59,28 @@ pub(crate) fn of_member(cluster: &Description, host: &Host) -> String {
         ("PEER_KEY_FILE", "/etc/etcd/peer-key.pem"),
         ("PEER_TRUSTED_CA_FILE", "/etc/etcd/peer-ca.pem"),
         ("PEER_CLIENT_CERT_AUTH", "true"),
-        ("QUOTA_BACKEND_BYTES", "8589934592"),
-        ("AUTO_COMPACTION_RETENTION", "8h"),
         ("ZONE", &host.zone),
-        ("BACKUP_TO", &cluster.backup_to),
     ];
-    let mut text =
-        "# Settings of the etcd service. Any flag of etcd(1) can be set here as an environment variable.\n".to_owned();
-    for (name, value) in variables.into_iter().filter(|(_, value)| !value.is_empty()) {
-        let is_plain = value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c));
-        let quote = if is_plain { "" } else { "'" };
-        text += &format!("ETCD_{name}={quote}{value}{quote}\n");
+    let header = "# This host's own settings. Any flag of etcd(1) can be set here as an environment variable.\n";
+    header.to_owned() + &variables.map(|(name, value)| line(&format!("ETCD_{name}"), value)).concat()
+}
+
+/// An assignment, or nothing for an empty value.
+pub(crate) fn line(name: &str, value: &str) -> String {
+    let is_plain = value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c));
+    match value {
+        "" => String::new(),
+        _ if is_plain => format!("{name}={value}\n"),
+        _ => format!("{name}='{value}'\n"),
     }
-    text
 }
 
 fn lines(file: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     file.split_inclusive(|byte| *byte == b'\n')
 }
 
-fn assigned<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
-    line.trim_ascii().strip_prefix(format!("ETCD_{name}=").as_bytes())
+fn assigns(line: &[u8], name: &str) -> bool {
+    value(line, name).is_some()
 }
 
 /// The last value of a variable in an `etcd.conf`.
@@ -92,7 +93,7 @@ pub(crate) fn value(file: &[u8], name: &str) -> Option<String> {
 pub(crate) fn update(file: &[u8], generated: &str, names: &[&str]) -> Vec<u8> {
     let mut updated: Vec<&[u8]> = lines(file).collect();
     for name in names {
-        let is_its = |line: &&[u8]| assigned(line, name).is_some();
+        let is_its = |line: &&[u8]| assigns(line, name);
         let line = lines(generated.as_bytes()).find(is_its).expect("the variable is generated");
         match updated.iter().rposition(is_its) {
             Some(at) => updated[at] = line,

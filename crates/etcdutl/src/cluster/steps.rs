@@ -70,7 +70,7 @@ pub(crate) fn after_add_host(directory: &Directory, host: &Host) -> String {
         "1. Install Quorate on the host, and open {}.\n\
          2. Add it as a learner. The list that this prints must match the one in its etcd.conf:\n{}     \
          {}\n\
-         3. Append the settings that you have added on the other hosts to its etcd.conf, and start it:\n{}\
+         3. Copy any files that settings.conf names to the host, and start it:\n{}\
          4. Once it has caught up, promote it with the ID from step 2:\n     etcdctl member promote ID\n\
          5. Delete older copies of the other hosts' files, and tell those hosts that the cluster has grown:\n{}",
         open_ports(directory),

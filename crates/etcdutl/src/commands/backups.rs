@@ -85,6 +85,13 @@ pub(crate) const BACKUP: Command<Run> = Command {
             run: Some(run_export),
             ..Command::new("export <URL> <filename>", "Exports a restore point of a backup as a snapshot file")
         },
+        Command {
+            long: "Deletes one history, which the URL must name. Members never delete that of another cluster, because it may \
+                   still run.\n\nIt refuses the last history of a target that can be restored.",
+            arguments: Arguments::Exactly(1),
+            run: Some(run_retire),
+            ..Command::new("retire <URL>", "Deletes the history of a cluster that is gone")
+        },
     ],
     run: Some(run_unknown),
     ..Command::new("backup <subcommand>", "Inspects and exports continuous backups (etcd --backup-to)")
@@ -166,6 +173,10 @@ fn run_unknown(_: &[OsString], _: &Values) -> Result<String, Failure> {
         Failure::arguments("etcdutl backup needs a subcommand: list, verify, history or export")
             .advise("See also etcdutl snapshot restore, etcdctl backup status and etcdctl backup now"),
     )
+}
+
+fn run_retire(arguments: &[OsString], _: &Values) -> Result<String, Failure> {
+    backup::retire(&arguments[0].to_string_lossy())
 }
 
 fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {

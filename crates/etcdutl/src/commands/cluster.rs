@@ -114,7 +114,7 @@ For the names kube-apiserver and prometheus, it also prints that program's setti
             arguments: Arguments::Exactly(1),
             flags: &[DIR],
             run: Some(run_remove_client),
-            ..Command::new("remove-client <name>", "Omits a client from later renewals and rotations")
+            ..Command::new("remove-client <name>", "Revokes a client's certificates, and omits it from later renewals")
         },
         Command {
             long: "Replaces a lost directory. Each argument is a copy of one host's /etc/etcd.
@@ -137,7 +137,7 @@ The old CA keys are not needed: the command begins a CA rotation, and prints the
                 Flag::new("days", Kind::Uint, "0", "Lifetime of these and all later certificates, in days; 0 keeps it"),
             ],
             run: Some(run_renew),
-            ..Command::new("renew [name]...", "Renews the certificates of these hosts and clients, or of all")
+            ..Command::new("renew [name]...", "Renews the certificates of these hosts and clients, or of all, and applies settings.conf")
         },
         Command {
             long: "Replaces the CAs in three steps. Install the files on every host and client after each step.
@@ -380,11 +380,15 @@ fn run_remove_client(arguments: &[OsString], flags: &Values) -> Result<String, F
         return Err(Failure::arguments(format!("there is no client {name}")));
     }
     clients.retain(|client| client.name != name);
+    let count = directory.revoke_client(&name)?;
     write(&mut directory, |_| false)?;
     Ok(format!(
-        "{name} is no longer listed, and you can delete {}. Its certificate stays valid until it expires, or the \
-         client CA is rotated. With authentication on, also delete its user.\n",
-        files.display()
+        "{name} is no longer listed, and you can delete {}. Unexpired certificates of that name that are known here, \
+         and now revoked: {count}. Any other stays valid until it expires, or the client CA is rotated. With \
+         authentication on, also delete its user.\nIts access lasts until each host has installed client.crl, and its \
+         member runs with ETCD_CLIENT_CRL_FILE.\n{}",
+        files.display(),
+        steps::distribute(&directory, |_| true, false)
     ))
 }
 
@@ -461,7 +465,7 @@ fn run_renew(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
     warn_of_absent_clients(&directory);
     write(&mut directory, is_chosen)?;
     Ok(format!(
-        "Renewed. No member needs a restart.\n{}",
+        "Renewed. No member needs a restart, unless its installation changes a setting.\n{}",
         steps::distribute(&directory, is_chosen, true)
     ))
 }

@@ -17,8 +17,8 @@ use crate::recover::steps::is_unmovable;
 
 /// The names of the sets. The first is that of [`Config::recovery_dir`].
 pub(super) const STAGED: &str = "recovering";
-pub(super) const BEFORE: &str = "before-recovery";
-pub(super) const UNDONE: &str = "undone-recovery";
+pub(super) const BEFORE: &str = lifecycle::BEFORE_RECOVERY;
+pub(super) const UNDONE: &str = lifecycle::UNDONE_RECOVERY;
 const RECORD: &str = "recovery.json";
 const DIR_MODE: u32 = 0o700;
 
@@ -227,6 +227,16 @@ impl<'a> Sets<'a> {
         self.complete(record)
     }
 
+    /// The member may run as another user, and must be able to remove it.
+    fn bar_older_servers(&self) -> Result<(), Failure> {
+        let (data_dir, bar) = (&self.config.data_dir, self.config.data_dir.join(lifecycle::BAR_TO_OLDER_SERVERS));
+        self.create(&bar)?;
+        match (data_dir.metadata(), bar.parent()) {
+            (Ok(found), Some(dir)) => give(dir, found.uid(), found.gid()).map_err(failed("chown", dir)),
+            _ => Ok(()),
+        }
+    }
+
     /// A set has all its directories, even empty ones, until it is installed.
     fn check_whole(&self, name: &str) -> Result<(), Failure> {
         match self
@@ -249,6 +259,7 @@ impl<'a> Sets<'a> {
 
     fn complete(&self, mut record: Record) -> Result<(), Failure> {
         let live = Set::of(self.config);
+        self.bar_older_servers()?;
         if !record.is_installing {
             self.create(&self.config.data_dir.join(&record.kept))?;
             self.move_files(&live, &self.named(&record.kept))?;
@@ -256,6 +267,11 @@ impl<'a> Sets<'a> {
             self.write(&record)?;
         }
         self.move_files(&self.named(&record.installed), &live)?;
+        if lifecycle::has_log(self.disk, self.config).is_ok_and(|has_log| has_log) {
+            self.config
+                .admit_older_servers(self.disk)
+                .map_err(failed("remove", &self.config.data_dir))?;
+        }
         if record.installed != STAGED {
             // Otherwise the emptied set could be installed again.
             let used = self.record_file(&record.installed);

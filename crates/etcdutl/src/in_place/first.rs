@@ -95,7 +95,10 @@ pub(crate) fn recover(
         ..options
     };
     let mut staged = match data {
-        Data::Directories => Staged::of(recover::from_directories(disk, &request, &options, logger)?),
+        Data::Directories => {
+            host.check_nothing_aside(found.as_ref().ok())?;
+            Staged::of(recover::from_directories(disk, &request, &options, logger)?)
+        }
         Data::Backup { url, until: Until::Newest }
             if !request.compare.is_empty() || is_backup_of(host.cluster(), url, logger)? =>
         {

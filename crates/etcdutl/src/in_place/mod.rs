@@ -13,7 +13,7 @@ mod undo;
 use std::net::TcpListener;
 
 use api::ClusterId;
-use lifecycle::{Assessment, Owner};
+use lifecycle::{Assessment, Owner, Remedy};
 use world::DynDisk;
 
 use self::exchange::{BEFORE, Record, STAGED, Sets};
@@ -59,6 +59,27 @@ impl<'a> Host<'a> {
         Owner::of_wal(self.disk, &config.wal_dir())
             .map(|owner| owner.cluster)
             .or_else(invited)
+    }
+
+    /// Fails if the data that counts is what an earlier command has set aside, because the cluster for which it did that
+    /// has never run here. `found` are the member's current files.
+    fn check_nothing_aside(&self, found: Option<&Assessment>) -> Result<(), Failure> {
+        let has_run = found.is_some_and(|found| found.overview.log.last.term > 1);
+        let has_data = |record: &Record| self.sets.named(&record.kept).snap.join("db").exists();
+        let is_current = |record: &&Record| Some(ClusterId(record.cluster)) == self.cluster() && has_data(record);
+        match self.sets.records()?.iter().rfind(is_current) {
+            Some(record) if !has_run && record.installed == STAGED => {
+                let (cluster, places) = (ClusterId(record.cluster), self.places(&record.kept));
+                let text =
+                    format!("this host's data is in {places}, for the recovery {cluster}, which has never run here");
+                Err(Failure::new(text).advise(format!(
+                    "Nothing was changed. To have that data compared, put it back, and repeat this command:\n  {}{}",
+                    Remedy::Undo(cluster),
+                    self.settings.sources.words()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Installs the data directory that was built in [`lifecycle::Config::recovery_dir`]. `report` takes the sentence

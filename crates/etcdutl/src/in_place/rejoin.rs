@@ -62,6 +62,7 @@ pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Res
 impl Host<'_> {
     fn check_nothing_more(&self, point: Point, request: &Rejoin) -> Result<(), Failure> {
         let found = self.assess();
+        self.check_nothing_aside(found.as_ref().ok())?;
         let text = match &found {
             Ok(found) if point.compare(found) == Comparison::NothingMore => return Ok(()),
             Ok(found) if point.is_foreign(found) => "this host has the data of another cluster than the recovery used",

@@ -145,7 +145,14 @@ impl Settings {
         // A new volume belongs to root.
         let of_package = || self.sources.is_package().then(|| id("-u").zip(id("-g")))?;
         let config = &self.member;
-        let of_directories = || [config.wal_dir(), config.data_dir.clone()].into_iter().filter_map(of).max();
+        let parent = config.data_dir.parent().map(Path::to_owned);
+        let of_directories = || {
+            [config.wal_dir(), config.data_dir.clone()]
+                .into_iter()
+                .chain(parent)
+                .filter_map(of)
+                .max()
+        };
         of(config.db_path()).or_else(of_package).or_else(of_directories)
     }
 }

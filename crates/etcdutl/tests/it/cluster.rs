@@ -489,3 +489,43 @@ fn the_only_remaining_host_learns_of_later_ones() {
     }
     assert_eq!(workspace.setting("a", "INITIAL_CLUSTER"), workspace.setting("d", "INITIAL_CLUSTER"));
 }
+
+#[test]
+fn the_shared_settings_reach_every_host_and_each_keeps_its_own() {
+    let workspace = Workspace::initialized();
+    let append = |name: &str, line: &str| fs::write(workspace.path(name), workspace.read(name) + line).unwrap();
+    append("prod/settings.conf", " ETCD_BACKUP_KEEP = 3d\r\n");
+    append("prod/hosts/b/etcd.conf", "ETCD_BACKUP_KEEP=5d\n");
+    workspace.succeed("add-host d=192.0.2.4 --dir=prod");
+    assert_eq!(
+        ["a", "b", "d"].map(|host| workspace.setting(host, "BACKUP_KEEP")),
+        ["3d", "5d", "3d"]
+    );
+    append("prod/settings.conf", "ETCD_BACKUP_RECIPIENT=age1\n");
+    workspace.fail_without_writing("renew --dir=prod", "ETCD_BACKUP_RECIPIENT is no setting");
+}
+
+#[test]
+fn removing_a_client_revokes_each_of_its_certificates_and_no_other() {
+    let workspace = Workspace::initialized();
+    let output = |words: &str| String::from_utf8(workspace.run("openssl", words).stdout).unwrap();
+    let serial = |client: &str| {
+        let line = output(&format!("x509 -noout -serial -in prod/clients/{client}/client.pem"));
+        line.trim().strip_prefix("serial=").unwrap().to_owned()
+    };
+    workspace.succeed("add-client app --dir=prod");
+    let first = serial("app");
+    workspace.succeed("renew --dir=prod");
+    let second = serial("app");
+    assert!(
+        workspace
+            .succeed("remove-client app --dir=prod")
+            .contains("until each host has installed")
+    );
+    workspace.succeed("add-host d=192.0.2.4 --dir=prod");
+    for host in ["a", "d"] {
+        let list = output(&format!("crl -inform DER -noout -text -in prod/hosts/{host}/client.crl"));
+        assert_eq!([&first, &second, &serial("admin")].map(|it| list.contains(it)), [true, true, false]);
+        assert_eq!(workspace.setting(host, "CLIENT_CRL_FILE"), "/etc/etcd/client.crl");
+    }
+}

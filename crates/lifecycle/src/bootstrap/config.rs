@@ -240,6 +240,18 @@ impl Config {
         self.may_apply() || (self.strict_bootstrap && !self.is_shadow)
     }
 
+    /// Removes [`crate::BAR_TO_OLDER_SERVERS`].
+    ///
+    /// # Errors
+    /// From the disk.
+    pub fn admit_older_servers(&self, disk: &DynDisk) -> std::io::Result<()> {
+        let bar = self.data_dir.join(crate::files::BAR_TO_OLDER_SERVERS);
+        match bar.parent() {
+            Some(dir) if disk.exists(dir)? => disk.remove_dir_all(dir),
+            _ => Ok(()),
+        }
+    }
+
     /// Where `etcdutl` builds the files that are to replace this member's.
     pub fn recovery_dir(&self) -> PathBuf {
         self.data_dir.join("recovering")

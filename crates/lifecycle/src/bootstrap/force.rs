@@ -250,9 +250,10 @@ pub(super) fn finish(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     }
     if scan.snapshot.index() < commit {
         let (index, term) = (commit + 1, api::Term(term));
-        let birth = database.backend.origin().map(|origin| origin.birth);
+        // A database beyond the commit has its new birth already, from an attempt that was cut off.
+        let given = database.backend.origin().map(|origin| origin.birth);
         let owner = Owner {
-            birth: if applied <= commit { birth.or(Some(config.birth)) } else { birth },
+            birth: if applied <= commit { Some(config.birth) } else { given },
             ..owner
         };
         let forced = Forced {

@@ -490,7 +490,13 @@ pub fn is_empty(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
 
 fn prepare_dirs(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let proxy = config.data_dir.join("proxy");
-    if disk.exists(&proxy).unwrap_or(false) && disk.exists(&config.member_dir()).map_err(config.disk_error())? {
+    let is_bar = disk
+        .exists(&config.data_dir.join(crate::files::BAR_TO_OLDER_SERVERS))
+        .unwrap_or(false);
+    if !is_bar
+        && disk.exists(&proxy).unwrap_or(false)
+        && disk.exists(&config.member_dir()).map_err(config.disk_error())?
+    {
         return refuse(format!(
             "invalid datadir: both member and proxy directory exist. {} is left over from the v2 proxy of etcd 3.5: \
              remove it",

@@ -135,7 +135,7 @@ impl Succession {
             reason: contest.unwrap_or_else(|| "the old cluster must have no leader".to_owned()),
         };
         let Some(heard) = heard else { return survey(Some(own), None) };
-        let mut running = heard.responses.iter().filter(|it| self.rivals.include(&it.status));
+        let mut running = heard.responses.iter().filter(|it| self.rivals.include(it));
         if let Some(serving) = running.clone().find(|it| it.status.is_current) {
             return self.refuse(standing, serving);
         }

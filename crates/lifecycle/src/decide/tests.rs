@@ -181,14 +181,10 @@ fn a_force_waits_for_the_others_to_elect_a_leader_unless_their_ports_are_closed(
 
 #[test]
 fn a_living_cluster_spends_the_force() {
-    for living in ["m3 serves", "m1 serves alone", "m1 serves a restore"] {
+    for living in ["m3 serves", "m1 serves alone", "m1 serves a restore", "m1 serves a stranger"] {
         let line = format!("0.1: {living} => refuse and spend Force");
         play(standing(Force::Once), &["claim and ask", &line]);
     }
-    play(
-        standing(Force::Once),
-        &["claim and ask", "4: m1 serves a stranger => force and bump"],
-    );
     play(standing(Force::Twice), &["force and bump"]);
 }
 

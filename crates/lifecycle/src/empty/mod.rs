@@ -7,6 +7,7 @@ use std::time::Duration;
 use member::Member;
 
 use crate::bootstrap::{Config, derive_ids, is_late};
+use crate::files::{BEFORE_RECOVERY, UNDONE_RECOVERY};
 use crate::remedy::{Remedy, shell_path};
 use crate::repair::{Obstacle, is_repeat};
 use crate::survey::ExistingCluster;
@@ -55,16 +56,15 @@ pub(crate) enum Step {
 /// `answers` has each other member of `--initial-cluster`, by name. If none runs as a member, it must also have any
 /// member that tries to connect: the cluster may have grown beyond that list.
 pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> Step {
-    let clusters = answers.iter().filter_map(|(_, answer)| match answer {
-        Answer::Member(cluster) | Answer::Current(cluster) => Some(cluster),
+    let named = answers.iter().filter_map(|(name, answer)| match answer {
+        Answer::Member(cluster) | Answer::Current(cluster) => Some((name, cluster)),
         _ => None,
     });
-    if clusters
-        .clone()
-        .zip(clusters.clone().skip(1))
-        .any(|(a, b)| a.cluster_id != b.cluster_id || api::Birth::differ(a.birth, b.birth))
-    {
-        return Step::Wait("the members of --initial-cluster belong to different clusters".to_owned());
+    let clusters = named.clone().map(|(_, cluster)| cluster);
+    if let Some(((one, _), (other, _))) = named.clone().zip(named.skip(1)).find(|(a, b)| a.1.differs(b.1)) {
+        return Step::Wait(format!(
+            "{one} and {other} belong to different clusters; stop the obsolete one, or read their logs"
+        ));
     }
     if let Data::Unusable { since_last_repair } = data
         && is_repeat(since_last_repair)
@@ -137,7 +137,8 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     } else if data == Data::Leftovers {
         format!(
             "no running cluster responds, and other files show that this member has had data. Put its database and WAL \
-             back, or restore a snapshot. Only to begin a new, empty cluster: move {} aside",
+             back, or restore a snapshot. Only to begin a new, empty cluster: move {} aside, and any \
+             {BEFORE_RECOVERY} or {UNDONE_RECOVERY} beside it",
             shell_path(&config.member_dir())
         )
     } else if !silent.is_empty() {

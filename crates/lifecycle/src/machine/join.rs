@@ -22,7 +22,7 @@ use crate::bootstrap::{Config, OpenError};
 use crate::empty::{Answer, Data, Step, as_etcd, next_step};
 use crate::remedy::Remedy;
 use crate::repair::Quarantine;
-use crate::survey::ExistingCluster;
+use crate::survey::{ExistingCluster, Status};
 use crate::ticket::Ticket;
 
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -123,19 +123,32 @@ impl Join {
         }))
     }
 
+    /// Once an operator has added this member to a cluster with a quorum, leaderless members of others do not count.
+    fn relevant<'s>(&self, survey: &'s Survey) -> Vec<&'s Response> {
+        let current = survey.responses.iter().filter(|it| it.status.is_current);
+        let inviter = current
+            .filter_map(|it| it.status.cluster.as_ref())
+            .find(|it| it.awaits(&self.config.peer_urls));
+        let is_stale = |status: &Status| {
+            !status.is_current && inviter.zip(status.cluster.as_ref()).is_some_and(|(own, other)| own.differs(other))
+        };
+        survey.responses.iter().filter(|it| !is_stale(&it.status)).collect()
+    }
+
     fn answers(&mut self, survey: &Survey) -> Answers {
+        let responses = self.relevant(survey);
         let (mut answers, mut counted) = (Answers::default(), BTreeSet::new());
         let listed = self.listed();
         self.config.counted.clear();
         let is_listed = |url: &String| listed.values().any(|urls| urls.contains(url));
         // A responder that can prove its cluster also vouches for the other members of that cluster.
-        for response in &survey.responses {
+        for response in &responses {
             let _ = self.accept(response, is_listed(&response.url));
         }
-        let callers = survey.responses.iter().map(|response| &response.url).filter(|url| !is_listed(url));
+        let callers = responses.iter().map(|response| &response.url).filter(|url| !is_listed(url));
         let callers = callers.map(|url| (url.clone(), vec![url.clone()]));
         for (name, urls) in listed.clone().into_iter().chain(callers) {
-            let Some(response) = survey.responses.iter().find(|response| urls.contains(&response.url)) else {
+            let Some(response) = responses.iter().find(|response| urls.contains(&response.url)) else {
                 let failures = survey.failures.iter().filter(|failure| urls.contains(&failure.url));
                 answers.failures.extend(failures.clone().map(|failure| failure.reason.clone()));
                 // A peer whose certificate has no allowed name is left out.
@@ -216,7 +229,7 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool
         )
     } else {
         format!(
-            "its cluster does not list it. To add it, run `{}`",
+            "its cluster does not list it. To add it, run `{}`, and once it has caught up, etcdctl member promote",
             Remedy::AddLearner { name, peer_urls }
         )
     };

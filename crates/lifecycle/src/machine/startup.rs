@@ -84,6 +84,7 @@ pub fn start(
     }
     let quarantine = quarantine_of(&member, &files).map_err(config.disk_error())?;
     check_not_default_member(&config, &member)?;
+    config.admit_older_servers(disk).map_err(config.disk_error())?;
     Ok(Startup::Ready(Box::new(Ready {
         is_unclean: member.backend.rebuilt_checksums().is_none() && member.initial_peers.is_empty() && !had_record,
         invitation: config.invitation.filter(|it| it.cluster() == member.cluster_id),

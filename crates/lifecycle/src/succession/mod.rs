@@ -93,6 +93,10 @@ impl Observer<'_> {
         // etcd and earlier releases record no lineage. Their forced member keeps both IDs, and has removed all others.
         // A restored or emptied one can have those IDs too, but knows of no removal. With two members, an ordinary
         // removal looks the same, so `crate::removal` decides; the remaining one is no quorum.
+        // It also decides for a member that has kept its birth, which no force does.
+        if found.birth.is_some() && found.birth == self.owner.birth {
+            return false;
+        }
         let has_kept_ids = (found.cluster_id, responder) == (self.owner.cluster, *voter);
         let has_dropped_all = self.members.iter().all(|it| it.id() == *voter || listed(it.id()).is_none());
         has_kept_ids && has_dropped_all && suspect.reception == Reception::Removed && self.members.len() > 2

@@ -5,7 +5,7 @@ use member::Member;
 
 use crate::lineage::{Abandoned, Predecessor};
 use crate::owner::Owner;
-use crate::survey::Status;
+use crate::survey::Response;
 
 /// What the result of `etcdutl recover` knows about its rivals.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +43,10 @@ impl Rivals {
     }
 
     /// Whether the member at one of their URLs belongs to the predecessor, or to another cluster that has replaced it.
-    pub(crate) fn include(&self, status: &Status) -> bool {
+    pub(crate) fn include(&self, Response { url, status }: &Response) -> bool {
         let Some(found) = &status.cluster else { return false };
+        // A host that has joined a successor has a new ID, and no lineage.
+        let has_address = found.members.iter().any(|member| member.peer_urls.contains(url));
         // A restore keeps the members' IDs.
         let has_rival = found.members.iter().any(|member| self.has(member.id()));
         // The sibling's own ID is unknown here if it was recovered from before its replacement.
@@ -52,6 +54,6 @@ impl Rivals {
         let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
         let is_sibling = status.lineage.iter().any(|lineage| lineage.predecessors.iter().any(is_shared));
         let is_twin = found.members.iter().any(|member| Some(member.id()) == self.successor);
-        Some(found.cluster_id) == self.cluster || has_rival || is_sibling || is_twin
+        Some(found.cluster_id) == self.cluster || has_rival || is_sibling || is_twin || has_address
     }
 }

@@ -121,6 +121,8 @@ fn a_recovered_voter_stops_an_old_member() {
 
 #[test]
 fn nothing_but_a_recovered_voter_stops_an_old_member() {
+    let keep_birth = |it: &mut Meeting| (it.birth, it.found.birth) = (Some(Birth(5)), Some(Birth(5)));
+    assert!(!forced_etcd().stops_if(keep_birth), "the others were removed");
     for meeting in [recovered, forced_etcd] {
         assert!(!meeting().stops_if(|it| it.members[0].is_learner = true), "a learner");
         assert!(!meeting().stops_if(|it| it.serves = false), "no quorum");
@@ -185,12 +187,12 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
             successor: None,
             members,
         };
-        assert!(rivals.include(&running(forced_etcd().found, None)));
-        assert!(rivals.include(&running(recovered().found, Some(lineage()))));
-        assert!(!rivals.include(&running(recovered().found, None)));
+        assert!(rivals.include(&elsewhere(forced_etcd().found, None)));
+        assert!(rivals.include(&elsewhere(recovered().found, Some(lineage()))));
+        assert!(!rivals.include(&elsewhere(recovered().found, None)));
         let alone = Lineage::new(NEW, MemberId(11), predecessor(OLD, 1, &[1]), &[]);
         assert!(
-            rivals.include(&running(recovered().found, Some(alone))),
+            rivals.include(&elsewhere(recovered().found, Some(alone))),
             "a survivor that knew no other member"
         );
         let twin = Rivals {
@@ -198,9 +200,17 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
             ..rivals
         };
         assert!(
-            twin.include(&running(recovered().found, None)),
+            twin.include(&elsewhere(recovered().found, None)),
             "a member that has joined the same result"
         );
+    }
+}
+
+/// The response at an address that is not the responder's own.
+fn elsewhere(found: ExistingCluster, lineage: Option<Lineage>) -> crate::Response {
+    crate::Response {
+        url: "another".to_owned(),
+        status: running(found, lineage),
     }
 }
 
@@ -228,5 +238,5 @@ fn a_sibling_from_before_its_replacement_is_a_rival() {
         successor: None,
         members: predecessor(OLD, 2, &[21, 2, 3]).abandoned,
     };
-    assert!(rivals.include(&running(recovered().found, Some(lineage()))));
+    assert!(rivals.include(&elsewhere(recovered().found, Some(lineage()))));
 }

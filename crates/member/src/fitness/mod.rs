@@ -22,7 +22,7 @@ use std::time::Duration;
 use api::MemberId;
 
 pub use placement::Transfer;
-pub use report::Report;
+pub use report::{BackupKind, Report};
 pub(crate) use successor::Reason;
 pub use successor::TransferCause;
 pub use verdict::{Cause, Outlook, Verdict};
@@ -65,6 +65,8 @@ pub struct FitnessSettings {
     /// `--leader-priority`.
     pub priority: u32,
     pub delays: Delays,
+    /// Only for the reports.
+    pub backup: BackupKind,
 }
 
 /// How long a condition must last before it has an effect. Short simulations scale these down.
@@ -301,6 +303,14 @@ impl Fitness {
         self.peers.fresh(peer.0).is_some()
     }
 
+    /// The best backup that a peer has reported. `None` while a peer that runs may not have been heard yet.
+    pub(crate) fn backup_of_peers(&self, seen: &Observation) -> Option<BackupKind> {
+        let peers = seen.members.iter().map(|member| member.id.0).filter(|id| *id != self.id);
+        let best = peers.clone().filter_map(|id| self.peers.last(id)).map(Report::backup).max();
+        let is_complete = peers.clone().all(|id| self.peers.last(id).is_some()) || self.clock >= 3 * self.election;
+        (is_complete && !seen.members.is_empty()).then_some(best.unwrap_or_default())
+    }
+
     pub(crate) fn outlook(&self, seen: &Observation) -> Outlook {
         let reports = seen.voters().filter_map(|id| self.peers.fresh(id));
         if seen.voters().filter(|id| !self.peers.is_gone(*id)).count() < seen.quorum() {
@@ -522,6 +532,7 @@ impl Fitness {
             reaches: self.peers.reached().collect(),
             transfers: self.limiter.record(),
             is_quarantined: self.is_quarantined,
+            backup: self.settings.backup.into(),
         };
         self.report.clone()
     }

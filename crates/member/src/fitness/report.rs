@@ -52,6 +52,17 @@ pub struct Report {
     pub(super) transfers: Transfers,
     #[prost(bool, tag = "17")]
     pub(super) is_quarantined: bool,
+    #[prost(enumeration = "BackupKind", tag = "18")]
+    pub(super) backup: i32,
+}
+
+/// A member's continuous backup, from the least protection to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupKind {
+    None = 0,
+    Plain = 1,
+    Encrypted = 2,
 }
 
 impl Report {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::fitness::{Outlook, Verdict};
+use crate::fitness::{BackupKind, Outlook, Verdict};
 
 #[derive(Debug, Default)]
 pub struct Condition {
     fitness: Mutex<(Verdict, Outlook)>,
+    backup_of_peers: Mutex<Option<BackupKind>>,
     longest_wait: Mutex<Duration>,
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
@@ -27,6 +28,15 @@ impl Condition {
 
     pub(crate) fn set_fitness(&self, verdict: Verdict, outlook: Outlook) {
         *self.fitness.lock() = (verdict, outlook);
+    }
+
+    /// The best backup that another member reports. `None` shortly after startup.
+    pub fn backup_of_peers(&self) -> Option<BackupKind> {
+        *self.backup_of_peers.lock()
+    }
+
+    pub(crate) fn set_backup_of_peers(&self, kind: Option<BackupKind>) {
+        *self.backup_of_peers.lock() = kind;
     }
 
     /// For how long the oldest sync, write or read index of this member has waited.

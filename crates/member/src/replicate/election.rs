@@ -137,8 +137,8 @@ impl Elections {
         self.pending.get_or_insert(Pending { cause, since });
     }
 
-    pub(crate) fn has_known_leader(&self) -> bool {
-        self.leader != 0
+    pub(crate) fn is_first_with_pre_votes(&self) -> bool {
+        self.leader == 0 && self.pre_vote
     }
 
     pub(crate) fn is_campaigning(&self) -> bool {

@@ -29,7 +29,7 @@ pub(super) struct FirstElection {
 impl Replicator {
     /// Returns the message if Raft is to get it now.
     pub(super) fn hold_early_grant(&mut self, message: Message) -> Option<Message> {
-        if self.elections.has_known_leader() {
+        if !self.elections.is_first_with_pre_votes() || self.leaving {
             return Some(message);
         }
         let role = self.node.basic_status().soft_state.role;

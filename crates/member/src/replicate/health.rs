@@ -37,6 +37,7 @@ impl Health {
             steps_aside: false,
             priority: DEFAULT_PRIORITY,
             delays: Delays::DEFAULT,
+            backup: crate::BackupKind::None,
         };
         Health {
             fitness: Fitness::new(member, settings, intervals.tick, intervals.election, 0),
@@ -124,6 +125,7 @@ impl Replicator {
         let fitness = &mut self.health.fitness;
         let actions = fitness.tick(&seen);
         self.progress.condition.set_fitness(fitness.verdict(), fitness.outlook(&seen));
+        self.progress.condition.set_backup_of_peers(fitness.backup_of_peers(&seen));
         self.progress.condition.set_longest_wait(actions.wait);
         effects.extend(actions.verdict.map(Effect::Verdict));
         effects.extend(actions.report.map(|report| Effect::Report(Box::new(report))));

@@ -258,6 +258,8 @@ impl Admission {
             let checked = tls::verify_source_address(identity, address.ip()).await;
             checked.map_err(|error| rejected(Some(identity.clone()), error))?;
         }
-        Ok((stream.into(), identity))
+        let holder = identity.as_ref().zip(session.peer_certificates());
+        let holder = holder.map(|(identity, chain)| tls.hold(chain, &identity.common_name, address));
+        Ok((Stream::from(stream).held_by(holder), identity))
     }
 }

@@ -2,13 +2,14 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
-use crate::tls::HelloFilter;
+use crate::tls::{HelloFilter, Holder};
 
 /// The start of the HTTP/2 preface. No HTTP/1.1 request starts like this.
 const PREFACE_START: &[u8; 4] = b"PRI ";
@@ -29,6 +30,8 @@ pub struct Stream {
     consumed: usize,
     /// Present during the first records of a TLS handshake.
     hello: Option<Box<HelloFilter>>,
+    /// With a client certificate.
+    holder: Option<Arc<Holder>>,
 }
 
 enum Carrier {
@@ -45,7 +48,16 @@ impl Stream {
             peeked: 0,
             consumed: 0,
             hello: None,
+            holder: None,
         }
+    }
+
+    pub(super) fn held_by(self, holder: Option<Arc<Holder>>) -> Stream {
+        Stream { holder, ..self }
+    }
+
+    fn check_holder(&self, reader: Option<&Context<'_>>) -> io::Result<()> {
+        self.holder.as_ref().map_or(Ok(()), |holder| holder.check(reader))
     }
 
     /// Waits for the first bytes, without consuming them. Returns false at EOF.
@@ -132,6 +144,7 @@ impl From<TlsStream<Stream>> for Stream {
 
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check_holder(Some(cx))?;
         let this = &mut *self;
         if let Some(filter) = &mut this.hello {
             if ready!(filter.poll_read(cx, &mut this.carrier, buffer))? {
@@ -151,6 +164,7 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_holder(None)?;
         Pin::new(&mut self.carrier).poll_write(cx, bytes)
     }
 
@@ -159,6 +173,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_holder(None)?;
         Pin::new(&mut self.carrier).poll_write_vectored(cx, slices)
     }
 

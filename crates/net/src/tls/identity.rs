@@ -38,12 +38,17 @@ fn parse_error(reason: Refusal) -> TlsError {
     TlsError::Rustls(format!("failed to parse certificate: {reason}"))
 }
 
-/// Fails if the serial number of any certificate in the chain is in a CRL of the file. As in etcd, only serial numbers
-/// are compared, and the CRL's issuer and signature are ignored.
-pub(super) fn check_revoked(crl_file: &str, certificates: &[CertificateDer<'_>]) -> Result<(), TlsError> {
+/// # Errors
+/// The file is unreadable, or holds no CRL.
+pub fn read_revoked(crl_file: &str) -> Result<Revoked, TlsError> {
     let bytes =
         std::fs::read(crl_file).map_err(|error| TlsError::File(errno::at_path("open", Path::new(crl_file), &error)))?;
-    let revoked = Revoked::read(&bytes).map_err(|reason| TlsError::File(format!("{reason} ({crl_file})")))?;
+    Revoked::read(&bytes).map_err(|reason| TlsError::File(format!("{reason} ({crl_file})")))
+}
+
+/// Fails if the serial number of any certificate in the chain is listed. As in etcd, only serial numbers are compared,
+/// and the CRL's issuer and signature are ignored.
+pub(super) fn check_revoked(revoked: &Revoked, certificates: &[CertificateDer<'_>]) -> Result<(), TlsError> {
     for certificate in certificates {
         let certificate = Certificate::read(certificate).map_err(parse_error)?;
         if revoked.contains(&certificate) {

@@ -6,13 +6,16 @@
 
 pub(crate) mod auto;
 mod certificates;
+mod holders;
 mod identity;
 mod names;
 mod outbound;
 mod reasons;
 mod sni;
 
+pub(crate) use holders::Holder;
 pub(crate) use identity::ClientIdentity;
+pub use identity::read_revoked;
 pub(crate) use names::verify_source_address;
 pub use outbound::{ClientTls, Trust};
 pub use reasons::failure_reason;
@@ -27,6 +30,7 @@ use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use std::path::Path;
 use std::sync::Arc;
@@ -164,6 +168,7 @@ pub struct ServerTls {
     side: Side,
     certificate: Arc<ReloadingCertificate>,
     current: Mutex<Current>,
+    holders: holders::Holders,
 }
 
 /// The configurations for new connections, and the version of the CA file that was last examined.
@@ -207,6 +212,7 @@ impl ServerTls {
             side,
             certificate,
             current: Mutex::new(Current { ca_stamp, config }),
+            holders: holders::Holders::default(),
         })
     }
 
@@ -249,7 +255,7 @@ impl ServerTls {
             return Ok(None);
         };
         if !self.settings.crl_file.is_empty() {
-            identity::check_revoked(&self.settings.crl_file, certificates.unwrap_or_default())?;
+            identity::check_revoked(&read_revoked(&self.settings.crl_file)?, certificates.unwrap_or_default())?;
         }
         ClientIdentity::of(first).map(Some)
     }
@@ -278,7 +284,7 @@ fn server_config(
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(CertVerifier::new(trusted, algorithms, AllowedNames::of(settings)?));
     let requires_client_cert = settings.client_cert_auth || !settings.trusted_ca_file.is_empty();
-    let build = |provider, verifier: Arc<dyn rustls::server::danger::ClientCertVerifier>, resumes: bool| {
+    let build = |provider, verifier: Arc<dyn ClientCertVerifier>, resumes: bool| {
         let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&versions(settings))
             .map_err(|error| TlsError::Rustls(error.to_string()))?;
@@ -299,7 +305,8 @@ fn server_config(
     Ok(Configs {
         // A resumed session presents no certificate, and the earlier one may have expired.
         standard: build(provider.clone(), verifier.clone(), !requires_client_cert)?,
-        for_hidden_name: build(sni::restoring(provider), Arc::new(sni::Restoring(verifier)), false)?,
+        for_hidden_name: build(sni::restoring(provider), Arc::new(sni::Restoring(verifier.clone())), false)?,
+        verifier,
     })
 }
 
@@ -307,6 +314,7 @@ fn server_config(
 struct Configs {
     standard: Arc<ServerConfig>,
     for_hidden_name: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
 }
 
 fn warn_ca_reload_failed(file: &str, error: &TlsError) {

@@ -1,5 +1,5 @@
 //! Publishes the validity and the issuers of the member's certificates. It rereads the files, since they are rotated
-//! without a restart.
+//! without a restart, and has the open connections checked against them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::pb::quorate::Certificate;
 use config::Config;
+use net::ServerTls;
 use telemetry::metrics::Metrics;
 
 use crate::node::Diagnostics;
@@ -135,6 +136,7 @@ pub(crate) async fn monitor(
     metrics: Arc<Metrics>,
     diagnostics: Arc<Diagnostics>,
     mut files: Vec<(&'static str, String)>,
+    listeners: [Option<Arc<ServerTls>>; 2],
 ) {
     files.sort();
     let watch = |(flag, path)| Watched {
@@ -145,8 +147,11 @@ pub(crate) async fn monitor(
     };
     let mut files: Vec<Watched> = files.into_iter().map(watch).collect();
     while !files.is_empty() {
-        let (metrics, diagnostics) = (metrics.clone(), diagnostics.clone());
+        let (metrics, diagnostics, listeners) = (metrics.clone(), diagnostics.clone(), listeners.clone());
         let refresh = move || {
+            // A peer presents its current certificate when it connects again, so only clients count.
+            let [of_clients, _] = listeners.map(|tls| tls.map_or(0, |tls| tls.review_connections()));
+            metrics.untrusted_client_connections.set(of_clients as i64);
             files.iter_mut().for_each(|file| file.refresh(&metrics));
             *diagnostics.certificates.lock() = files.iter().filter_map(Watched::report).collect();
             files

@@ -56,7 +56,13 @@ pub(crate) fn start(node: &Node, prepared: &Prepared, repair_files: &RepairFiles
         local.metrics.clone(),
         node.diagnostics.clone(),
         certificates::files(config),
+        [prepared.tls.clients.clone(), prepared.tls.peers.clone()],
     ));
+    for setting in config.of_cluster() {
+        if let Some(is_on) = setting.is_protecting {
+            local.metrics.protection_enabled.with(&[setting.name]).set(is_on.into());
+        }
+    }
     tokio::spawn(files::warn_of_open_files());
     resources::start(&local.metrics, &local.progress, config);
     let versions = VersionPoller {

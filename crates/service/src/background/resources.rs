@@ -32,7 +32,6 @@ impl Trend {
 }
 
 pub(crate) fn start(metrics: &Arc<Metrics>, progress: &Arc<Progress>, config: &Config) {
-    metrics.memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
     metrics.memory_oom_kills.set(host::oom_kills() as i64);
     tokio::spawn(sample_disk(metrics.clone(), progress.clone(), "data", config.snap_dir()));
     tokio::spawn(sample_disk(metrics.clone(), progress.clone(), "wal", config.wal_dir_path()));

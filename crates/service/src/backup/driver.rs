@@ -155,6 +155,7 @@ impl Driver {
     fn run_effect(&self, effect: Effect) {
         match effect {
             Effect::Start(lane, request) => self.lanes[lane as usize].send(request).expect("lanes outlive the driver"),
+            Effect::Extend => self.handle.extension.notify_one(),
             Effect::Save(state) => {
                 if let Err(error) = state.save(&self.settings.disk, &self.settings.member_dir) {
                     log::warn("failed to save the backup state file", &[log::error_field(&error)]);

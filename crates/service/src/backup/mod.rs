@@ -6,11 +6,13 @@
 //! | `driver` | steps the uploader and runs its effects |
 //! | `entries` | reads the WAL |
 //! | `snapshots` | pins, streams and spools a view of the database |
+//! | `missing` | without `--backup-to`: remembers that the cluster has had a backup |
 //! | `hold` | keeps the WAL segments that are still needed |
 
 mod driver;
 mod entries;
 mod hold;
+pub(crate) mod missing;
 mod snapshots;
 
 use std::path::{Path, PathBuf};
@@ -20,12 +22,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ::backup::{Observation, Position, Status, Target};
 use api::pb::quorate::BackupStatusResponse;
+use member::{BackupKind, Body};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use world::DynDisk;
 
-use crate::node::{BackupControl, Commits, Copies, Damage, Diagnostics, Local, Reads};
+use crate::node::{BackupControl, Commits, Copies, Damage, Diagnostics, Local, Proposer, Reads};
 use driver::{Driver, Input};
 pub(crate) use hold::WalHold;
 use snapshots::Pinned;
@@ -59,12 +62,15 @@ pub(crate) struct Handle {
     inputs: Sender<Input>,
     status: Arc<Mutex<Status>>,
     pinned: Arc<Pinned>,
+    /// See [`::backup::Effect::Extend`].
+    extension: Arc<Notify>,
 }
 
 /// The parts of the member that the backup uses.
 pub(crate) struct Source {
     pub local: Arc<Local>,
     pub reads: Arc<Reads>,
+    pub proposer: Arc<Proposer>,
     pub commits: Arc<Commits>,
     pub damage: Arc<Damage>,
     pub copies: Arc<Copies>,
@@ -106,6 +112,7 @@ pub(crate) fn start(source: Arc<Source>, settings: Settings, hold: Arc<WalHold>)
         inputs,
         status: Arc::default(),
         pinned: Arc::default(),
+        extension: Arc::default(),
     };
     let member_dir = settings.member_dir.clone();
     let mut driver = Driver::new(&source, settings, handle.clone(), hold)?;
@@ -114,6 +121,7 @@ pub(crate) fn start(source: Arc<Source>, settings: Settings, hold: Arc<WalHold>)
     driver.publish_first_status(&received);
     source.diagnostics.set_backup(handle.clone());
     tokio::spawn(sample(source.clone(), handle.clone()));
+    tokio::spawn(extend(source.clone(), handle.extension.clone()));
     tokio::spawn(monitor(source.clone(), handle.clone(), member_dir));
     host::spawn_thread("backup", move || {
         driver.run(&received);
@@ -163,6 +171,7 @@ impl Handle {
             confirmed,
             rank: ::backup::uploader_rank(source.local.member_id.0, source.local.progress.leader(), ids),
             is_alone: members.len() == 1,
+            do_peers_encrypt: (source.local.progress.condition.backup_of_peers()).map(|it| it == BackupKind::Encrypted),
         };
         self.send(Input::Observed(observation));
         applied
@@ -213,6 +222,16 @@ async fn sample(source: Arc<Source>, handle: Handle) {
     }
 }
 
+async fn extend(source: Arc<Source>, is_due: Arc<Notify>) {
+    loop {
+        is_due.notified().await;
+        // An empty alarm request only lists the alarms.
+        while source.proposer.propose(Body::Alarm, &[]).await.is_err() {
+            tokio::time::sleep(CONFIRM_TIMEOUT).await;
+        }
+    }
+}
+
 /// Publishes the metrics and guards the pinned view. Separate from the driver, which may be stuck on a disk.
 async fn monitor(source: Arc<Source>, handle: Handle, spool_dir: PathBuf) {
     let (metrics, labels) = (&source.local.metrics, [&*handle.target]);
@@ -231,6 +250,15 @@ async fn monitor(source: Arc<Source>, handle: Handle, spool_dir: PathBuf) {
             .add(status.segment_bytes - previous.segment_bytes);
         if let Some((taken, _)) = status.snapshot {
             metrics.backup_snapshot_time_seconds.with(&labels).set(taken.seconds);
+        }
+        if status.retirable != previous.retirable {
+            let family = &metrics.backup_retirable_bytes;
+            for (name, _) in &previous.retirable {
+                family.remove(&[&name.to_string(), &handle.target]);
+            }
+            for (name, bytes) in &status.retirable {
+                family.with(&[&name.to_string(), &handle.target]).set(*bytes as i64);
+            }
         }
         let fields = [field("target", &handle.target), field("behind", Duration::from_secs(behind))];
         // After a long downtime the lag is high until the first check of the target, which is no cause for a warning.

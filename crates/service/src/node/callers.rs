@@ -142,6 +142,16 @@ impl Callers {
         Ok(self.local.auth.check_root(&auth_info)?)
     }
 
+    /// The same for an HTTP request. Unlike a call of the gateway, it may log in by its certificate.
+    pub(crate) async fn require_root_for_page(&self, page: gateway::Metadata) -> Result<(), Status> {
+        match page.certificate() {
+            Some(name) if self.auth_config.client_cert_auth && page.get("authorization").is_none() => {
+                Ok(self.local.auth.check_root(&self.local.auth.auth_info(name.to_owned()))?)
+            }
+            _ => self.require_root(&Caller::Gateway(page)).await,
+        }
+    }
+
     /// Runs `check` and then `read`, and retries both if the auth revision changed meanwhile. Otherwise a caller could
     /// see a value that was written after its permission was revoked.
     ///

@@ -57,20 +57,11 @@ impl Diagnostics {
         config: &Config,
     ) -> Diagnostics {
         let urls = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
-        let flags = [
-            ("heartbeat-interval", config.heartbeat().as_millis().to_string()),
-            ("election-timeout", config.election().as_millis().to_string()),
-            ("max-request-bytes", config.max_request_bytes.to_string()),
-            ("max-txn-ops", config.max_txn_ops.to_string()),
-            ("max-learners", config.max_learners.to_string()),
-            ("auto-compaction-mode", config.auto_compaction_mode.clone()),
-            ("auto-compaction-retention", config.auto_compaction_retention.clone()),
-            ("max-cluster-version", config.max_cluster_version.clone()),
-            ("pre-vote", config.pre_vote.to_string()),
-            ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
+        let own = [
             ("initial-advertise-peer-urls", urls(&config.initial_advertise_peer_urls)),
             ("listen-peer-urls", urls(&config.listen_peer_urls)),
         ];
+        let flags = config.of_cluster().into_iter().map(|it| (it.name, it.value)).chain(own);
         Diagnostics {
             local: local.clone(),
             callers: callers.clone(),
@@ -81,7 +72,7 @@ impl Diagnostics {
                     name: name.to_owned(),
                     value,
                 })
-                .to_vec(),
+                .collect(),
             throttled_at_start: host::throttled_time(),
             certificates: Mutex::default(),
             streams: Mutex::default(),

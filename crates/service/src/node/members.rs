@@ -113,6 +113,7 @@ impl Membership {
             return Ok(());
         };
         let local = LocalIdentity {
+            birth: self.local.birth,
             cluster: self.local.cluster_id,
             id: self.local.member_id,
             life: transport.incarnation(),

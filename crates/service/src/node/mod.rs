@@ -58,7 +58,7 @@ pub(crate) use quarantine::Damage;
 pub(crate) use read::{Reads, probe_wal};
 pub(crate) use redirects::{Redirectable, Redirects, unfit_error};
 pub(crate) use transport::TransportSlot;
-pub(crate) use writes::{Writes, excess_action};
+pub(crate) use writes::{Writes, excess_action, quota_label};
 
 /// The running member.
 pub(crate) struct Node {

@@ -32,6 +32,11 @@ pub(crate) struct Writes {
     pub(super) warned: Mutex<HashMap<Vec<u8>, Duration>>,
 }
 
+/// The label `prefix` of a quota's metrics. They need no login, so with authentication on, it names no key.
+pub(crate) fn quota_label(prefix: &[u8], has_auth: bool) -> String {
+    if has_auth { api::quotas::id(prefix) } else { escape(prefix) }
+}
+
 /// The `action` label and log field for a write that exceeds a quota.
 pub(crate) fn excess_action(only_warns: bool) -> &'static str {
     if only_warns { "accepted" } else { "rejected" }
@@ -176,7 +181,8 @@ impl Writes {
     fn report_excess(&self, excess: &Excess, is_accepted: bool) {
         let (prefix, now) = (escape(&excess.prefix), self.local.now());
         let action = excess_action(is_accepted);
-        self.local.metrics.prefix_quota_exceeded_total.with(&[action, &prefix]).inc();
+        let label = quota_label(&excess.prefix, self.local.auth.is_enabled());
+        self.local.metrics.prefix_quota_exceeded_total.with(&[action, &label]).inc();
         let mut warned = self.warned.lock();
         if warned.get(&excess.prefix).is_some_and(|at| now < *at + WARNING_INTERVAL) {
             return;

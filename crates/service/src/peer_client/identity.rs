@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use api::pb::raftpb::{self, MessageType};
-use api::{ClusterId, MemberId};
+use api::{Birth, ClusterId, MemberId};
 use http::{HeaderValue, StatusCode};
 use member::{Member, Version};
 use net::{Call, CallError};
@@ -22,6 +22,7 @@ const MIN_VERSION: Version = Version::new(3, 0, 0);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalIdentity {
     pub cluster: ClusterId,
+    pub birth: Option<Birth>,
     pub id: MemberId,
     /// The process incarnation, as in [`peer::Config::life`].
     pub life: u64,
@@ -86,7 +87,7 @@ impl Peers {
             }
             remote => remote?,
         };
-        if remote.id != local.cluster {
+        if remote.id != local.cluster || Birth::differ(remote.birth, local.birth) {
             return Ok(PeerIdentity::Foreign(remote));
         }
         let (mut candidates, others): (Vec<Member>, Vec<Member>) = remote

@@ -6,7 +6,7 @@ use std::time::Duration;
 use member::{Cluster, Member};
 use telemetry::log::{self, field};
 
-use crate::peer_client::{LocalIdentity, Peers};
+use crate::peer_client::Peers;
 
 /// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -17,24 +17,20 @@ const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Errors
 /// A message for the operator, with the other process's URL.
 pub(crate) async fn check_no_duplicate(peers: &Peers, cluster: &Cluster, incarnation: u64) -> Result<(), String> {
-    let local = LocalIdentity {
-        cluster: cluster.cluster_id(),
-        id: cluster.local_id(),
-        life: incarnation,
-    };
+    let (cluster_id, id) = (cluster.cluster_id(), cluster.local_id());
     let members = cluster.members();
-    let Some(member) = members.iter().find(|member| member.id() == local.id).filter(|_| members.len() > 1) else {
+    let Some(member) = members.iter().find(|member| member.id() == id).filter(|_| members.len() > 1) else {
         return Ok(());
     };
     for url in &member.peer_urls {
-        match peers.probe_incarnation(url, local.cluster, local.id, DUPLICATE_PROBE_TIMEOUT).await {
-            Ok(Some(incarnation)) if incarnation != local.life => {
+        match peers.probe_incarnation(url, cluster_id, id, DUPLICATE_PROBE_TIMEOUT).await {
+            Ok(Some(other)) if other != incarnation => {
                 return Err(format!(
                     "member {} ({}) is already running at {url}: this data directory is a copy of that member's. Start \
                      this member with its own data directory; if that is lost, remove the member (etcdctl member \
                      remove), add it again (etcdctl member add), and start it with the printed settings and an empty \
                      directory",
-                    local.id, member.name
+                    id, member.name
                 ));
             }
             _ => {}

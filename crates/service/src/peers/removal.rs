@@ -1,7 +1,7 @@
 //! Drives `lifecycle::removal`: probes the addresses at which this member is rejected, and logs which process responds
 //! there.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::MemberId;
@@ -32,6 +32,8 @@ pub(crate) struct ReceptionReport {
 /// The detector, shared by the transport and [`watch`].
 #[derive(Default)]
 pub(crate) struct RemovalMonitor {
+    /// See [`lifecycle::stranger_advice`].
+    pub stranger_advice: OnceLock<String>,
     detector: Mutex<RemovalDetector>,
     changed: Notify,
     /// The same signal, for the search for a successor.
@@ -91,6 +93,7 @@ pub(crate) async fn watch(
 async fn claimants(monitor: &RemovalMonitor, local: &Local, peers: &Peers, incarnation: u64) -> Vec<Address> {
     let identity = LocalIdentity {
         cluster: local.cluster_id,
+        birth: local.birth,
         id: local.member_id,
         life: incarnation,
     };
@@ -99,7 +102,9 @@ async fn claimants(monitor: &RemovalMonitor, local: &Local, peers: &Peers, incar
         let step = monitor.detector.lock().step(local.now(), &members, local.progress.leader() != 0);
         match step {
             RemovalStep::Probe(probe) => {
-                let result = run_probe(local, peers, identity, &probe).await.unwrap_or(ProbeResult::Inconclusive);
+                let result = run_probe(monitor, local, peers, identity, &probe)
+                    .await
+                    .unwrap_or(ProbeResult::Inconclusive);
                 monitor.detector.lock().probed(local.now(), &probe, result);
             }
             RemovalStep::Wait(Some(time)) => tokio::time::sleep(time).await,
@@ -125,7 +130,13 @@ fn log_removal(local: &Local, claimants: &[Address]) {
     );
 }
 
-async fn run_probe(local: &Local, peers: &Peers, own: LocalIdentity, probe: &Probe) -> Option<ProbeResult> {
+async fn run_probe(
+    monitor: &RemovalMonitor,
+    local: &Local,
+    peers: &Peers,
+    own: LocalIdentity,
+    probe: &Probe,
+) -> Option<ProbeResult> {
     let url = &probe.address.1;
     let holds = match probe.question {
         ProbeKind::Identity => {
@@ -133,7 +144,7 @@ async fn run_probe(local: &Local, peers: &Peers, own: LocalIdentity, probe: &Pro
             if probe.reception != Reception::Removed && identity.is_nameless() {
                 return None;
             }
-            log_responder(&local.cluster.members(), &probe.address, probe.reception, &identity);
+            log_responder(monitor, &local.cluster.members(), probe, &identity);
             return Some(ProbeResult::Identity(if let PeerIdentity::Member(member) = identity {
                 Some(member.id())
             } else {
@@ -148,7 +159,8 @@ async fn run_probe(local: &Local, peers: &Peers, own: LocalIdentity, probe: &Pro
 }
 
 /// Logs which process responds at an address, unless it is the expected member and claims no removal.
-fn log_responder(members: &[Member], (id, url): &Address, reception: Reception, identity: &PeerIdentity) {
+fn log_responder(monitor: &RemovalMonitor, members: &[Member], probe: &Probe, identity: &PeerIdentity) {
+    let ((id, url), reception) = (&probe.address, probe.reception);
     let name = members.iter().find(|member| member.id() == *id).map_or("", |member| &member.name);
     let fields = [
         field("remote-peer-id", id.to_string()),
@@ -165,6 +177,9 @@ fn log_responder(members: &[Member], (id, url): &Address, reception: Reception, 
         ),
         // It will know this member as soon as it has caught up.
         (_, true) => return,
+        _ if let (PeerIdentity::Foreign(_), Some(advice)) = (identity, monitor.stranger_advice.get()) => {
+            ("another process responds at a member's peer URL", advice.as_str())
+        }
         (_, false) => (
             "another process responds at a member's peer URL",
             "compare the peer URLs in `etcdctl member list` with each member's listen URLs and data directory; fix a \

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
-use gateway::{Alarm, BoxFuture, StatusSource, Versions};
+use gateway::{Alarm, BoxFuture, Metadata, StatusSource, Versions};
 use lifecycle::Health;
 use member::Cause;
 use tokio::sync::oneshot;
@@ -36,10 +36,16 @@ impl StatusSource for MemberEndpoints {
         config::shown_arguments(config::arguments().into_iter())
     }
 
-    fn diagnostics(&self) -> Option<Vec<u8>> {
-        let mut report = self.node.diagnostics.report();
-        recorder::redact(&mut report);
-        Some(serde_json::to_vec(&report).expect("a report has only strings and integers"))
+    fn diagnostics(&self, caller: Metadata) -> BoxFuture<Result<Vec<u8>, String>> {
+        let node = self.node.clone();
+        Box::pin(async move {
+            let permitted = node.callers.require_root_for_page(caller).await;
+            permitted
+                .map_err(|error| format!("with authentication on, this needs the root role: {}", error.message))?;
+            let mut report = node.diagnostics.report();
+            recorder::redact(&mut report);
+            Ok(serde_json::to_vec(&report).expect("a report has only strings and integers"))
+        })
     }
 
     fn versions(&self) -> Versions {

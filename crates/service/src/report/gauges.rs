@@ -70,7 +70,8 @@ fn refresh(metrics: &Metrics, node: &Node) {
             .with(&[listener])
             .set(streak.as_secs() as i64);
     }
-    super::quotas::refresh(metrics, &node.prefix_quotas.table());
+    metrics.memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
+    super::quotas::refresh(metrics, &node.prefix_quotas.table(), node.auth.is_enabled());
     if let Some(counts) = node.audit.as_ref().map(|audit| audit.counts()) {
         metrics.audit_written_records_total.raise_to(counts.written);
         metrics.audit_dropped_records_total.raise_to(counts.dropped);

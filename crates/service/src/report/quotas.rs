@@ -2,12 +2,11 @@
 
 use std::collections::HashSet;
 
-use compat::strconv::escape;
 use member::{QuotaTable, Usage};
 use telemetry::log::{self, field};
 use telemetry::metrics::{Family, Metrics};
 
-use crate::node::excess_action;
+use crate::node::{excess_action, quota_label};
 
 /// Logs the settings if they differ from those at `logged_revision`, and updates that.
 pub(crate) fn log_change(table: &QuotaTable, logged_revision: &mut i64) {
@@ -32,10 +31,10 @@ pub(crate) fn log_change(table: &QuotaTable, logged_revision: &mut i64) {
     }
 }
 
-pub(super) fn refresh(metrics: &Metrics, table: &QuotaTable) {
+pub(super) fn refresh(metrics: &Metrics, table: &QuotaTable, has_auth: bool) {
     metrics.prefix_quotas.set(table.quotas().len() as i64);
     metrics.prefix_quotas_unreadable.set(i64::from(table.error.is_some()));
-    let quotas: Vec<_> = table.quotas().map(|quota| (escape(quota.prefix), quota)).collect();
+    let quotas: Vec<_> = table.quotas().map(|quota| (quota_label(quota.prefix, has_auth), quota)).collect();
     type Value = fn(&Usage<'_>) -> Option<u64>;
     let gauges: [(_, Value); 4] = [
         (&metrics.prefix_quota_limit_bytes, |quota| quota.limits.bytes),

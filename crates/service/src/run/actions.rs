@@ -191,15 +191,13 @@ impl Process {
             .await
             .map_err(|error| error.to_string())?;
         let dirs = listed.map_err(|error| {
-            format!(
-                "all members are empty, but {shown} cannot be listed: {error}. Make it readable; or, if it is certain to \
-                 hold no backup, start the members once without --backup-to"
-            )
+            format!("all members are empty, but {shown} cannot be listed, and may hold a backup: {error}")
         })?;
         if dirs.iter().any(|name| backup::HistoryName::parse(name).is_some()) {
             return Err(format!(
-                "all members are empty, but {shown} holds a backup. Stop them, and run etcdutl snapshot restore {shown} for \
-                 each; or choose another --backup-to for an empty cluster"
+                "all members are empty, but {shown} holds a backup. Stop them, and run `etcdutl recover --in-place \
+                 --from-backup={shown}` on one host, with --identity if it is encrypted; or choose another --backup-to \
+                 for an empty cluster"
             ));
         }
         Ok(())

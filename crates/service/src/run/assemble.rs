@@ -168,6 +168,11 @@ fn build_node(
         steps_aside: config.feature_gates.is_enabled(Feature::StepAside),
         priority: config.leader_priority as u32,
         delays: member::Delays::DEFAULT,
+        backup: match config.backup_target() {
+            Ok(target) if target.recipients().id() != 0 => member::BackupKind::Encrypted,
+            Ok(_) => member::BackupKind::Plain,
+            Err(_) => member::BackupKind::None,
+        },
     });
     let response_budget = host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize;
     http2::set_response_budget(response_budget);

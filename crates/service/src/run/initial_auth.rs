@@ -21,11 +21,18 @@ const ROOT: &str = "root";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// bcrypt's limit.
 const MAX_PASSWORD_BYTES: usize = 72;
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+fn is_invisible(c: char) -> bool {
+    c.escape_debug().len() > 1 && !matches!(c, '"' | '\'' | '\\')
+}
 
 #[derive(Clone)]
 pub(crate) struct InitialAuth {
     /// `None` if root logs in by certificate.
     password: Option<String>,
+    /// Its file has characters that a user cannot see.
+    is_ambiguous: bool,
     clients: Vec<Client>,
 }
 
@@ -83,8 +90,19 @@ impl InitialAuth {
             Err(error) if error.kind() == ErrorKind::NotFound && directory.is_dir() => Ok(None),
             Err(error) => Err(compat::errno::at_path("read", &directory.join(name), &error)),
         };
-        let password = read("root-password")?;
+        // Editors and `echo` add what the user does not mean as a part of the password.
+        let typed = read("root-password")?.map(|text| text.trim_start_matches(BYTE_ORDER_MARK).to_owned());
+        let typed = typed.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
+        let is_ambiguous = typed
+            .as_ref()
+            .is_some_and(|text| text.trim() != text || text.chars().any(is_invisible));
+        let password = typed.or(read("root-password-verbatim")?);
+        let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        let mut names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         match &password {
+            None if let Some(name) = names.find(|name| name.to_lowercase().contains("pass")) => {
+                return Err(format!("the file {name:?} has no effect: name it root-password, or remove it"));
+            }
             None if !config.client_cert_auth => {
                 return Err("root could not log in: add the file root-password, or set --client-cert-auth".to_owned());
             }
@@ -94,12 +112,28 @@ impl InitialAuth {
             _ => {}
         }
         let json = read("clients.json")?.unwrap_or_else(|| "[]".to_owned());
-        let clients: Vec<Client> = serde_json::from_str(json.trim_start_matches('\u{feff}'))
+        let clients: Vec<Client> = serde_json::from_str(json.trim_start_matches(BYTE_ORDER_MARK))
             .map_err(|error| format!("clients.json: {error}"))?;
         if clients.iter().any(|client| client.name.is_empty() || client.name == ROOT) {
             return Err("clients.json: each client needs a name other than root".to_owned());
         }
-        Ok(Some(InitialAuth { password, clients }))
+        Ok(Some(InitialAuth {
+            password,
+            is_ambiguous,
+            clients,
+        }))
+    }
+
+    /// A password cannot be corrected once authentication is on. Until then, and only until then, this matters.
+    pub(crate) fn check_password(&self) -> Result<(), String> {
+        if self.is_ambiguous {
+            return Err(
+                "root-password has a blank at one end, a second line or an invisible character: remove it, and \
+                        restart. If it is a part of the password, name the file root-password-verbatim"
+                    .to_owned(),
+            );
+        }
+        Ok(())
     }
 
     /// Returns once authentication is on. The member must have caught up.
@@ -117,6 +151,8 @@ impl InitialAuth {
     }
 
     async fn enable(&self, callers: &Callers, proposer: &Proposer) -> Result<(), Status> {
+        self.check_password()
+            .map_err(|reason| Status::new(api::Code::InvalidArgument, reason))?;
         add_user(callers, proposer, ROOT, self.password.clone()).await?;
         for client in &self.clients {
             add_user(callers, proposer, &client.name, None).await?;

@@ -120,6 +120,19 @@ fn run_with_restarts(
     }
 }
 
+/// Reads the files that the settings name, as far as [`config::prepare`] has not.
+///
+/// # Errors
+/// A start would fail because of one, or the member would then reject every client or peer.
+pub fn check_files(config: &Config) -> Result<(), String> {
+    crate::auth::AuthConfig::new(config).map_err(|refusal| refusal.to_string())?;
+    let auth = initial_auth::InitialAuth::read(config).and_then(|auth| auth.map_or(Ok(()), |it| it.check_password()));
+    auth.map_err(|reason| format!("--bootstrap-auth-dir: {reason}"))?;
+    let lists = [&config.client_crl_file, &config.peer_crl_file];
+    let mut lists = lists.into_iter().filter(|file| !file.is_empty());
+    lists.try_for_each(|file| net::read_revoked(file).map(drop).map_err(|error| error.to_string()))
+}
+
 /// Tells the other members why the settings were refused. That fails if the peer certificate is the reason.
 pub fn announce_refusal(config: &Config, reason: String) {
     let trust = if config.peer_auto_tls { Trust::Anybody } else { Trust::Authorities };

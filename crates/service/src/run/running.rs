@@ -128,6 +128,8 @@ impl RunningMember {
         }
         let threads = threads::start(&node, machines, queues, settings.clone());
         let (local, peers, departure) = (node.local.clone(), node.peers.clone(), node.departure.clone());
+        let advice = || lifecycle::stranger_advice(&settings.disk, &super::open::member_config(&prepared));
+        removal.stranger_advice.get_or_init(advice);
         tokio::spawn(removal::watch(succession.clone(), removal, local, peers, departure, incarnation));
         background::start(&node, &prepared, &files);
         let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
@@ -325,18 +327,23 @@ async fn defragment_at_startup(backend: &backend::Backend, commits: &Commits, th
 
 /// Starts the continuous backup, if `--backup-to` is set.
 fn start_backup(node: &Arc<Node>, config: &Config, settings: Settings) -> Result<Option<Backup>, RunError> {
-    let Some(hold) = settings.backup else { return Ok(None) };
+    let member_dir = settings.snap_dir.with_file_name("");
+    let Some(hold) = settings.backup else {
+        tokio::spawn(backup::missing::monitor(node.local.clone(), settings.disk, member_dir));
+        return Ok(None);
+    };
     let backup_settings = backup::Settings {
         target: config.backup_target().map_err(|error| RunError::Backup(error.to_string()))?,
         interval: config.backup_interval.to_std(),
         keep: config.backup_keep.to_std(),
-        member_dir: settings.snap_dir.with_file_name(""),
+        member_dir,
         wal_dir: settings.wal_dir,
         disk: settings.disk,
     };
     let source = backup::Source {
         local: node.local.clone(),
         reads: node.reads.clone(),
+        proposer: node.proposer.clone(),
         commits: node.commits.clone(),
         damage: node.damage.clone(),
         copies: node.copies.clone(),

@@ -214,8 +214,10 @@ list! {
     backup_behind_seconds: gauge(&["target"]) = "quorate_backup_behind_seconds", "The age in seconds of the oldest acknowledged write that may not be restorable from the backup.";
     backup_ephemeral: gauge = "quorate_backup_ephemeral", "1 if the backup's directory is in a container's own file system (overlayfs).";
     backup_failures_total: counter(&["target"]) = "quorate_backup_failures_total", "The total number of failed backup operations and of data losses detected at the backup target.";
+    backup_retirable_bytes: gauge(&["history", "target"]) = "quorate_backup_retirable_bytes", "The size of an earlier cluster's history that is past the retention, and that only etcdutl backup retire deletes.";
     backup_snapshot_overdue_seconds: gauge(&["target"]) = "quorate_backup_snapshot_overdue_seconds", "The number of seconds by which the next backup snapshot is overdue; 0 if it is not.";
     backup_snapshot_time_seconds: gauge(&["target"]) = "quorate_backup_snapshot_time_seconds", "The Unix time of the newest snapshot in the backup.";
+    backup_stopped: gauge = "quorate_backup_stopped", "1 if this member has no --backup-to, although it or another member has had one.";
     backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of backup segments that this member uploaded.";
     build_info: gauge(&["commit", "version"]) = "quorate_build_info", "Quorate's own version and commit. The value is 1.";
     certificate_expiry_time_seconds: gauge(&["flag"]) = "quorate_certificate_expiry_time_seconds", "The Unix time at which the certificate file of a flag expires: the first certificate of a chain to do so, or the last of a CA bundle.";
@@ -232,7 +234,7 @@ list! {
     leader_transfers_total: counter(&["cause"]) = "quorate_leader_transfers_total", "The total number of leadership transfers that this member started without a command.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
     memory_anonymous_bytes: gauge = "quorate_memory_anonymous_bytes", "Resident memory that is not a cached file, so that the kernel cannot reclaim it.";
-    memory_limit_bytes: gauge = "quorate_memory_limit_bytes", "The cgroup's memory limit as of startup; 0 if there is none.";
+    memory_limit_bytes: gauge = "quorate_memory_limit_bytes", "The cgroup's memory limit; 0 if there is none.";
     memory_oom_kills: gauge = "quorate_memory_oom_kills", "How many processes the kernel had killed for lack of memory in the member's cgroup, as of startup.";
     prefix_quota_exceeded_total: counter(&["action", "prefix"]) = "quorate_prefix_quota_exceeded_total", "The total number of writes beyond a prefix quota: rejected, or accepted because the quota only warns.";
     prefix_quota_limit_bytes: gauge(&["prefix"]) = "quorate_prefix_quota_limit_bytes", "A prefix quota's limit on the size of live keys plus values.";
@@ -241,6 +243,8 @@ list! {
     prefix_quota_used_keys: gauge(&["prefix"]) = "quorate_prefix_quota_used_keys", "The number of keys under a prefix with a quota.";
     prefix_quotas: gauge = "quorate_prefix_quotas", "The number of prefix quotas that this member has loaded.";
     prefix_quotas_unreadable: gauge = "quorate_prefix_quotas_unreadable", "1 if the key of the prefix quotas is unreadable, so that none is enforced.";
+    protection_enabled: gauge(&["flag"]) = "quorate_protection_enabled", "1 if this flag, which protects data or access and belongs on every member, is set.";
+    untrusted_client_connections: gauge = "quorate_untrusted_client_connections", "The number of open client connections whose certificate this member would no longer accept.";
     quarantined: gauge(&["evidence"]) = "quorate_quarantined", "1 while this member is quarantined because of this evidence of damage: database, wal or hash.";
     redirected_calls_total: counter = "quorate_redirected_calls_total", "The total number of calls and streams that this member sent elsewhere because it was unfit.";
     rejected_certificates_streak_seconds: gauge(&["listener"]) = "quorate_rejected_certificates_streak_seconds", "For how long TLS handshakes have failed because of a certificate, with no pause of 150 s; 0 after such a pause.";

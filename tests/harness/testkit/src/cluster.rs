@@ -260,11 +260,13 @@ fn yaml(flags: &[(&str, String)]) -> String {
     let (mut top, mut client, mut peer) = (String::new(), String::new(), String::new());
     for (name, value) in flags {
         let is_tls = name.contains("cert") || name.contains("key-file") || name.contains("ca-file");
-        let (section, key) = match name.strip_prefix("peer-").filter(|_| is_tls) {
+        let (section, full_key) = match name.strip_prefix("peer-").filter(|_| is_tls) {
             Some(key) => (&mut peer, key),
             None if is_tls => (&mut client, *name),
             None => (&mut top, *name),
         };
+        let key = full_key.strip_prefix("cert-").filter(|key| key.starts_with("allowed-"));
+        let (key, value) = key.map_or((full_key, value.clone()), |key| (key, format!("[{value}]")));
         let indent = if is_tls { "  " } else { "" };
         section.push_str(&format!("{indent}{key}: {value}\n"));
     }

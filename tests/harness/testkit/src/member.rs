@@ -22,6 +22,12 @@ pub fn etcd_binary() -> PathBuf {
     PathBuf::from(etcd).with_file_name("etcd-failpoints")
 }
 
+/// Creates a backup's directory, as an operator must, and returns its URL.
+pub fn backup_target(dir: &Path) -> String {
+    std::fs::create_dir_all(dir).expect("a directory");
+    format!("file://{}", dir.display())
+}
+
 /// The variables that a tool under test inherits. Others, such as a proxy's, would change what it does.
 pub fn shared_variables() -> impl Iterator<Item = (OsString, OsString)> {
     std::env::vars_os().filter(|(name, _)| {

@@ -93,6 +93,7 @@ impl Host {
     pub(crate) fn open(trial: &Trial, dir: &Path, number: u8) -> anyhow::Result<Host> {
         let home = dir.join(format!("m{number}"));
         std::fs::create_dir_all(&home)?;
+        std::fs::create_dir_all(dir.join("backup"))?;
         let has_volume = trial.scenario.profile == Profile::Healing;
         let host = Host {
             number,

@@ -94,6 +94,7 @@ impl Host {
             self.applied = model.head();
         }
         process.uploader.observe(&Observation {
+            do_peers_encrypt: Some(false),
             at,
             wall: model.wall(now) + skew,
             applied: model.position(self.applied),

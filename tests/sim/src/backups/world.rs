@@ -231,6 +231,7 @@ impl World {
                 });
             }
             Effect::Save(state) => self.hosts[member].state = state,
+            Effect::Extend => self.trace(|| format!("m{member} extends its history")),
             Effect::Log(event) => self.trace(|| format!("m{member}: {} {:?}", event.message, event.fields)),
         }
     }

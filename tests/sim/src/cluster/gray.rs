@@ -37,6 +37,7 @@ impl FitnessPolicy {
             FitnessPolicy::Varied => (member.0 >> 16).wrapping_add(incarnation),
         };
         Some(FitnessSettings {
+            backup: member::BackupKind::None,
             steps_aside: !variant.is_multiple_of(7),
             priority: [0, 50, 50, 100][variant as usize % 4],
             delays: DELAYS,

@@ -160,6 +160,15 @@ fn founded(birth: u64) -> SimDisk {
 }
 
 #[test]
+fn a_force_replaces_a_committed_label() {
+    let disk = survivor(3);
+    open(&disk, &config(3, 1, Force::No)).unwrap().committer.commit().unwrap();
+    let labelled = open(&disk, &config(3, 1, Force::No)).unwrap().backend.origin();
+    assert_eq!(labelled.map(|origin| origin.birth), Some(Birth(1)));
+    assert_eq!(open(&disk, &config(3, 2, Force::Twice)).unwrap().birth, Some(Birth(2)));
+}
+
+#[test]
 fn a_database_of_another_birth_is_refused_although_the_ids_are_equal() {
     let (disk, config) = (founded(1), config(1, 3, Force::No));
     let other = founded(2).read_file(&config.db_path()).unwrap();

@@ -1,5 +1,5 @@
-//! The HTTP endpoints other than the JSON gateway. They are open to every caller that their port accepts, as
-//! `docs/operating/security.md` says, so they must show no key, value or password.
+//! The HTTP endpoints other than the JSON gateway. Apart from `/diagnostics`, they are open to every caller that their
+//! port accepts, as `docs/operating/security.md` says, so they must show no key, value or password.
 //!
 //! Their routers are `match` expressions, so the test takes the paths from the source. A new path fails it until
 //! [`ENDPOINTS`] says which ports serve it.
@@ -133,6 +133,8 @@ async fn every_http_endpoint_is_on_its_ports_and_shows_no_secret() {
         send(&callers.root.client, &callers.root.token, PUT, &put("/planted/key", "planted"))
             .await
             .unwrap();
+        let quotas = put("/quorate/quotas", r#"{"version":1,"quotas":[{"prefix":"/planted/","keys":9}]}"#);
+        send(&callers.root.client, &callers.root.token, PUT, &quotas).await.unwrap();
         let proxy = start_proxy(dir.path(), &member, &[]);
         let [bob, root] = [callers.bob, callers.root].map(|caller| format!("\r\nAuthorization: {}", caller.token));
 
@@ -151,6 +153,10 @@ async fn every_http_endpoint_is_on_its_ports_and_shows_no_secret() {
                     let is_check = ["health", "livez", "readyz"].iter().any(|name| path.contains(name));
                     if is_check && status == "503" { "200" } else { status }.to_owned()
                 });
+                if *path == "/diagnostics" && ports.contains(&port) {
+                    assert_eq!(statuses, ["403", "403", "200"]);
+                    continue;
+                }
                 let is_expected =
                     |status: &String| *status == statuses[0] && (status != "404") == ports.contains(&port);
                 assert!(statuses.iter().all(is_expected), "{path} at {port:?}: {statuses:?}");
@@ -170,5 +176,18 @@ fn only_listed_origins_may_read_a_response() {
             is_allowed,
             "{response}"
         );
+    }
+}
+
+#[test]
+fn by_default_no_other_origin_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let body = r#"{"key":"YQ=="}"#;
+    for (origin, status) in [("\r\nOrigin: http://a.example", "403"), ("\r\nOrigin: null", "403"), ("", "200")] {
+        let head = format!("POST /v3/kv/put HTTP/1.1\r\nContent-Length: {}{origin}", body.len());
+        let response = testkit::requests::exchange(&member.endpoint, &head, body).unwrap();
+        assert_eq!(response.split(' ').nth(1), Some(status), "{response}");
+        assert!(status == "403" || response.contains(r#""revision":"2""#), "{response}");
     }
 }

@@ -25,7 +25,7 @@ async fn data_backups_and_the_audit_log_are_private_under_any_umask() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backups, audit] = ["data", "backups", "audit.log"].map(|name| dir.path().join(name));
     let mut spec = MemberSpec::new(dir.path()).with(&[
-        &format!("--backup-to=file://{}", backups.display()),
+        &format!("--backup-to={}", testkit::member::backup_target(&backups)),
         &format!("--backup-recipients={RECIPIENT}"),
         &format!("--audit-log={}", audit.display()),
     ]);
@@ -38,7 +38,12 @@ async fn data_backups_and_the_audit_log_are_private_under_any_umask() {
         tree(&backups).iter().any(|path| has_extension(path, "age")),
         "the backup is not encrypted"
     );
-    for path in [tree(&data), tree(&backups), tree(&audit)].concat() {
+    // The operator has created the target's own directory.
+    for path in [tree(&data), tree(&backups), tree(&audit)]
+        .concat()
+        .into_iter()
+        .filter(|path| *path != backups)
+    {
         let mode = path.metadata().unwrap().mode();
         // As in etcd, only their directory protects the `.snap` files. They hold no keys.
         assert!(mode & 0o077 == 0 || has_extension(&path, "snap"), "{mode:o} {}", path.display());

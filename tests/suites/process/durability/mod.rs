@@ -61,7 +61,7 @@ async fn wait_for_commit(spec: &MemberSpec, member: &Member) {
 }
 
 fn with_backup(dir: &Path, target: &str) -> MemberSpec {
-    MemberSpec::new(dir).with(&[&format!("--backup-to=file://{}", dir.join(target).display())])
+    MemberSpec::new(dir).with(&[&format!("--backup-to={}", testkit::member::backup_target(&dir.join(target)))])
 }
 
 async fn wait_for_backup(spec: &MemberSpec, member: &Member) {

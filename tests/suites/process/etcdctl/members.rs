@@ -188,7 +188,8 @@ async fn a_member_that_alone_was_restored_returns_by_the_printed_command() {
 
     let log = cluster.log(0);
     let command = log
-        .split_once("run `etcdctl ")
+        .split_once("knows it from before that")
+        .and_then(|(_, advice)| advice.split_once("run `etcdctl "))
         .and_then(|(_, rest)| rest.split('`').next())
         .expect(&log);
     std::fs::rename(&data, dir.path().join("aside")).unwrap();

@@ -69,7 +69,7 @@ fn a_full_quota_is_enforced_and_reported() {
         "Quota of /a/ set to 1 key (was 512 B); 100% used\n"
     );
     assert!(text(member, "put /a/2 value").1.contains("\"/a/\" is limited to 1 key"));
-    let listed = json!({"prefix": "/a/", "bytes": 9, "maxBytes": null, "keys": 1, "maxKeys": 1, "usedPercent": 100, "warn": false});
+    let listed = json!({"prefix": "/a/", "id": api::quotas::id(b"/a/"), "bytes": 9, "maxBytes": null, "keys": 1, "maxKeys": 1, "usedPercent": 100, "warn": false});
     assert_eq!(json(member, &["quota", "list"])["quotas"], json!([listed]));
     let top = json(member, &["top", "--once", "--interval=100ms"]);
     let row = top["rows"].as_array().unwrap().iter().find(|row| row["name"] == "/a/").unwrap();

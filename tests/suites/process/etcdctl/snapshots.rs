@@ -76,7 +76,10 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
     let dir = tempfile::tempdir().unwrap();
     let [backup, file] = ["backup", "before.db"].map(|name| dir.path().join(name).display().to_string());
     let member = MemberSpec::new(dir.path())
-        .with(&["--max-txn-ops=4", &format!("--backup-to=file://{backup}")])
+        .with(&[
+            "--max-txn-ops=4",
+            &format!("--backup-to={}", testkit::member::backup_target(backup.as_ref())),
+        ])
         .start();
     let run = |arguments: &[&str]| {
         let output = begin(&member, arguments).wait_with_output().unwrap();

@@ -84,7 +84,7 @@ impl Overview {
             "stop this member's service, because it must not restart without its files. If the other members have a quorum, \
              run `{}`, and start this member with the settings that it prints. Otherwise, stop all members, and run \
              `{recover}`, with --compare for each other member's data directory",
-            self.replace_command(disk)
+            replace_command(disk, &self.config, self.log.exists)
         )
     }
 
@@ -99,25 +99,64 @@ impl Overview {
         }
         command + &backup.map(|url| format!(" --backup={}", shell_word(url))).unwrap_or_default()
     }
+}
 
-    fn replace_command(&self, disk: &DynDisk) -> String {
-        let config = &self.config;
-        let lost = shell_path(&unused_path(disk, &config.data_dir.join("member.lost")));
-        let mut steps = vec![format!("mv {} {lost}", shell_path(&config.member_dir()))];
-        // Its files move, because the directory is usually a mount point.
-        if let Some(dir) = config
-            .wal_dir
-            .as_ref()
-            .filter(|dir| self.log.exists && !dir.starts_with(config.member_dir()))
-        {
-            let lost = shell_path(&unused_path(disk, &dir.join("lost")));
-            steps.push(format!("mkdir {lost} && mv {}/*.wal {lost}", shell_path(dir)));
-        }
-        let replace = Remedy::Replace {
-            member: &config.name,
-            peer_urls: &config.peer_urls.join(","),
-        };
-        // The files stay in place unless the cluster can replace this member.
-        format!("{replace} --dry-run && {} && {replace}", steps.join(" && "))
+/// For a database and a WAL of different clusters. Only the operator knows which is wanted. `etcdutl` has no name for the
+/// member, and may have been given a copy.
+pub(super) fn way_out_of_mixture(disk: &DynDisk, config: &Config, log: &super::Log) -> String {
+    let choice = format!(
+        "move the one that you do not want away: the WAL with `{}`, or the database with `mv {} {}`. Then put the \
+         other's counterpart back if it still exists, or",
+        move_wal(disk, &config.wal_dir()),
+        shell_path(&config.db_path()),
+        shell_path(&unused_path(disk, &config.data_dir.join("db.lost"))),
+    );
+    if config.name.is_empty() {
+        return format!("{choice} repeat this command");
     }
+    let replace = if log.named.len() <= 1 && config.initial_cluster.iter().all(|(name, _)| *name == config.name) {
+        String::new()
+    } else {
+        format!(
+            "if the other members have a quorum, run `{}`, and start this member with the settings that it prints. \
+             Otherwise, ",
+            replace_command(disk, config, true)
+        )
+    };
+    let (recover, name) = (recover_command(config), shell_word(&config.name));
+    format!("stop this member's service; {replace}{choice} run `{recover} --name={name}`")
+}
+
+/// Its files move, because the directory is usually a mount point.
+fn move_wal(disk: &DynDisk, dir: &Path) -> String {
+    let lost = shell_path(&unused_path(disk, &dir.join("lost")));
+    format!("mkdir {lost} && mv {}/*.wal {lost}", shell_path(dir))
+}
+
+fn replace_command(disk: &DynDisk, config: &Config, has_wal: bool) -> String {
+    let lost = shell_path(&unused_path(disk, &config.data_dir.join("member.lost")));
+    let mut steps = vec![format!("mv {} {lost}", shell_path(&config.member_dir()))];
+    let separate = config
+        .wal_dir
+        .as_ref()
+        .filter(|dir| has_wal && !dir.starts_with(config.member_dir()));
+    steps.extend(separate.map(|dir| move_wal(disk, dir)));
+    let replace = Remedy::Replace {
+        member: &config.name,
+        peer_urls: &config.peer_urls.join(","),
+    };
+    // The files stay in place unless the cluster can replace this member.
+    format!("{replace} --dry-run && {} && {replace}", steps.join(" && "))
+}
+
+/// For a running member that finds another cluster at a peer's address. Either of the two may be the obsolete one.
+pub fn stranger_advice(disk: &DynDisk, config: &Config) -> String {
+    format!(
+        "if this member's data is from before a restore, a recovery or a new founding, and the other cluster has a \
+         quorum: stop this member, run `{}`, and start it with the settings that it prints. If neither cluster has one, \
+         stop all members, and run `{}` on a host with the data that you want. If only the address is wrong, compare the \
+         peer URLs in etcdctl member list with each member's listen URLs",
+        replace_command(disk, config, true),
+        recover_command(config)
+    )
 }

@@ -112,6 +112,15 @@ impl Run {
 }
 
 impl Log {
+    /// Whether a database has gone on in the cluster that a force in this WAL has left.
+    pub(super) fn has_left(&self, base: &super::Base) -> bool {
+        let forced = self.forces.iter().rfind(|forced| forced.index <= base.last.index);
+        forced
+            .and_then(|it| it.origin)
+            .zip(base.origin)
+            .is_some_and(|(own, other)| own != other)
+    }
+
     /// The last entry that may change data. A new leader's first one is empty.
     pub fn last_write(&self) -> EntryId {
         let Some(run) = self.runs.last().filter(|run| run.last() == self.last) else {

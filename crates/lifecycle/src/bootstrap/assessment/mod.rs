@@ -22,11 +22,11 @@ use world::DynDisk;
 
 use super::database::{self, Database};
 use super::{Config, OpenError, damage, force, v2, wal_scan};
-use crate::files::{Name, SideFile};
+use crate::files::{BEFORE_RECOVERY, Name, SideFile, UNDONE_RECOVERY};
 use crate::repair::Evidence;
 
-pub use advice::unused_path;
 pub(crate) use advice::{quarantine_advice, without_data};
+pub use advice::{stranger_advice, unused_path};
 pub use base::{Base, Source};
 pub use log::Run;
 pub(crate) use log::{Digest, EntryId, Log};
@@ -124,7 +124,8 @@ pub(crate) fn has_leftovers(disk: &DynDisk, config: &Config) -> Result<bool, Ope
     let dir = config.member_dir();
     let names = [Name::Predecessor, Name::Superseded, Name::Quarantine, Name::Repaired];
     let side_files = names.map(|name| SideFile::new(disk, &dir, name).path);
-    for path in side_files.into_iter().chain([dir.join("backup.json")]) {
+    let sets = [BEFORE_RECOVERY, UNDONE_RECOVERY].map(|name| config.data_dir.join(name));
+    for path in side_files.into_iter().chain([dir.join("backup.json")]).chain(sets) {
         if database::exists(disk, &path)? {
             return Ok(true);
         }
@@ -153,10 +154,11 @@ impl Assessment {
         if let Ok(stored) = &database {
             // A recovery may use a database from before a force, as far as the WAL continues it.
             let owners = &overview.log.owners;
-            if !owners.is_empty() && owners.iter().all(|owner| owner.disowns(stored.origin)) {
-                return start::refuse_mixture(config);
+            let is_foreign = !owners.is_empty() && owners.iter().all(|owner| owner.disowns(stored.origin));
+            if is_foreign || overview.log.has_left(stored) {
+                return start::refuse_mixture(disk, config);
             }
-            start::check_same_cluster(config, &overview.log, &stored.members)?;
+            start::check_same_cluster(disk, config, &overview.log, &stored.members)?;
         }
         let mut substitutes = Vec::new();
         if !database.as_ref().is_ok_and(|stored| stored.doubt.is_none()) {

@@ -45,7 +45,7 @@ pub(in crate::bootstrap) fn examine(
     // This too comes before any finding of damage.
     let origin = stored.as_ref().and_then(|stored| stored.backend.origin());
     if owner_of(scan.scanned.content()?.metadata)?.disowns(origin) {
-        return refuse_mixture(config);
+        return refuse_mixture(disk, config);
     }
     let index = scan.snapshot.index();
     if applied < index {
@@ -166,7 +166,7 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
     let members = database.map_or_else(State::default, |database| database.state.clone());
     // A member that joins is not in its database at first. A forced one may adopt any unlabelled one, as in etcd.
     if applied > 0 && !members.members.contains_key(&member.0) && !config.force.is_unspent() {
-        check_same_cluster(config, &Log::read(disk, &config.wal_dir())?, &members)?;
+        check_same_cluster(disk, config, &Log::read(disk, &config.wal_dir())?, &members)?;
     }
     let members = replay::check(config, log, applied, members, member)?;
     // The only voter commits an entry after its own sync. So a commit beyond the hole proves that it is no torn write.
@@ -180,21 +180,22 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
 }
 
 /// Without a label, only its members show that a database belongs to another cluster than the WAL.
-pub(super) fn check_same_cluster(config: &Config, log: &Log, stored: &State) -> Result<(), OpenError> {
+pub(super) fn check_same_cluster(disk: &DynDisk, config: &Config, log: &Log, stored: &State) -> Result<(), OpenError> {
     let mut named = log.named.keys().copied().chain(log.identity.map(|(_, own)| own.0));
     let has_common_member = named.any(|id| stored.members.contains_key(&id) || stored.removed.contains(&id));
     if has_common_member || log.named.is_empty() || stored.members.is_empty() {
         return Ok(());
     }
-    refuse_mixture(config)
+    refuse_mixture(disk, config)
 }
 
-pub(super) fn refuse_mixture<T>(config: &Config) -> Result<T, OpenError> {
+pub(super) fn refuse_mixture<T>(disk: &DynDisk, config: &Config) -> Result<T, OpenError> {
     refuse(format!(
-        "{} and the WAL in {} belong to different clusters; one may be from before a restore or a force. Move the one \
-         that you do not want away, and put the other's counterpart back if it still exists",
+        "{} and the WAL in {} belong to different clusters; one may be from before a restore or a force.{}{}",
         config.db_path().display(),
-        config.wal_dir().display()
+        config.wal_dir().display(),
+        api::NEXT_STEP,
+        super::advice::way_out_of_mixture(disk, config, &Log::read(disk, &config.wal_dir())?)
     ))
 }
 

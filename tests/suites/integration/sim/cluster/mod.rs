@@ -231,7 +231,7 @@ fn damaged_members_repair_themselves() {
 
 #[test]
 fn an_interrupted_repair_leaves_no_image_in_the_way_of_the_next() {
-    holds_on_path(329, &with_damage(), "a repair found the database of an interrupted install");
+    holds_on_path(90, &with_damage(), "a repair found the database of an interrupted install");
 }
 
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
@@ -297,7 +297,7 @@ fn unrevoked_expired_lease_is_not_reported_as_not_found() {
 
 #[test]
 fn overwritten_entries_stay_overwritten() {
-    holds_on_path(71, &of_members(3), "a member started with overwritten entries after its snapshot");
+    holds_on_path(319, &of_members(3), "a member started with overwritten entries after its snapshot");
 }
 
 #[test]

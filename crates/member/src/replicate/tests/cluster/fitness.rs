@@ -13,6 +13,7 @@ pub(super) const DEFAULT: Option<FitnessSettings> = with_priority(50);
 
 const fn with_priority(priority: u32) -> Option<FitnessSettings> {
     Some(FitnessSettings {
+        backup: crate::BackupKind::None,
         steps_aside: true,
         priority,
         delays: Delays::DEFAULT,

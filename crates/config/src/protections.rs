@@ -1,0 +1,130 @@
+//! Keeps the settings that protect data or access from being lost: beside a file, by a misspelling, or on one member.
+//!
+//! etcd ignores all flags and variables beside a file, and all names that it does not know. Deployments rely on that, so
+//! only the settings that [`Flag::protects`] marks are treated otherwise.
+
+use crate::Config;
+use crate::flags::{self, Flag, Scope, Shown};
+use crate::validate::{Invalid, invalid};
+use telemetry::log::{self, field};
+
+/// How a report shows a setting that is empty.
+const UNSET: &str = "unset";
+/// A name of this length can have two mistakes, and still resembles no other program's variable.
+const LONG_NAME_BYTES: usize = 20;
+
+/// The protections that `config` does not set.
+fn unset(config: &Config) -> Vec<&'static Flag> {
+    flags::in_file().filter(|flag| flag.protects && !config.is_set(flag.name)).collect()
+}
+
+/// Applies those of the command line or the environment that the file in `config` does not set.
+pub(crate) fn apply_beside_file(
+    config: &mut Config,
+    line: &mut Config,
+    environment: &[(String, String)],
+) -> Result<(), Invalid> {
+    for flag in unset(config) {
+        let variable = environment.iter().find(|(name, _)| *name == flag.variable());
+        let value = match variable {
+            _ if line.is_set(flag.name) => flag.text(line),
+            Some((_, value)) => value.clone(),
+            None => continue,
+        };
+        if value.is_empty() {
+            continue;
+        }
+        if let Err(reason) = flag.set(config, &value) {
+            return invalid(&[], format!("invalid value for {}: {reason}", flag.variable()));
+        }
+        config.set.insert(flag.name);
+        log::info(
+            "applying a protection that the configuration file does not set",
+            &[field("flag", flag.name)],
+        );
+    }
+    Ok(())
+}
+
+fn resembles(found: &str, meant: &str) -> bool {
+    let limit = if meant.len() < LONG_NAME_BYTES { 1 } else { 2 };
+    // The distance of a long text takes quadratic time.
+    found.len() <= meant.len() + 4 && strsim::osa_distance(&found.to_lowercase(), &meant.to_lowercase()) <= limit
+}
+
+/// Refuses an unknown variable that was probably meant to set a protection.
+pub(crate) fn check_variables(config: &Config, environment: &[(String, String)]) -> Result<(), Invalid> {
+    let is_known = |name: &str| flags::all().any(|flag| flag.variable() == name);
+    let unknown = environment.iter().filter(|(name, value)| !value.is_empty() && !is_known(name));
+    for (name, _) in unknown {
+        let mut meant = unset(config).into_iter().map(Flag::variable);
+        if let Some(meant) = meant.find(|meant| resembles(name, meant)) {
+            let name = compat::strconv::quote(name);
+            return invalid(&[], format!("the variable {name} has no effect: name it {meant}, or remove it"));
+        }
+    }
+    Ok(())
+}
+
+/// The same for the file's unknown keys, which may also be in the wrong section.
+pub(crate) fn check_keys<'k>(config: &Config, unknown: impl Iterator<Item = &'k str>) -> Result<(), Invalid> {
+    for key in unknown {
+        let (section, last) = key.rsplit_once('.').unwrap_or(("", key));
+        let port = section.strip_suffix("transport-security").unwrap_or_default();
+        let has_key = |flag: &Flag| flag.yaml_key().is_some_and(|meant| resembles(key, meant));
+        let has_name = |flag: &Flag| [last, &format!("{port}{last}")].iter().any(|name| resembles(name, flag.name));
+        let is_in_section = |flag: &Flag| flag.name.starts_with("peer-") == (port == "peer-");
+        let meant = unset(config).into_iter().filter(|flag| has_key(flag) || has_name(flag));
+        if let Some(flag) = meant.max_by_key(|flag| (has_key(flag), is_in_section(flag))) {
+            let advice = match flag.yaml_key() {
+                Some(meant) => format!("name it {meant}, where a dot stands for nesting"),
+                None => format!("give the flag --{} instead", flag.name),
+            };
+            let key = compat::strconv::quote(key);
+            return invalid(&[], format!("the key {key} has no effect: {advice}, or remove it"));
+        }
+    }
+    Ok(())
+}
+
+/// A setting of the cluster as this member has it, without any secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reported {
+    pub name: &'static str,
+    pub value: String,
+    /// For a protection that is off by default: whether it is on.
+    pub is_protecting: Option<bool>,
+}
+
+impl Config {
+    /// The settings on which all members should agree.
+    pub fn of_cluster(&self) -> Vec<Reported> {
+        let mut config = self.clone();
+        config.quota_backend_bytes = self.quota_bytes().map_or(-1, |bytes| bytes.try_into().unwrap_or(i64::MAX));
+        let report = |flag: &Flag| {
+            let Scope::Cluster(shown) = flag.scope else { return None };
+            let text = flag.text(&mut config);
+            let mut items: Vec<&str> = text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
+            let value = match shown {
+                Shown::Value => text.clone(),
+                Shown::Presence | Shown::Digest if items.is_empty() => UNSET.to_owned(),
+                Shown::Presence => "set".to_owned(),
+                Shown::FirstItem => items.first().copied().unwrap_or(flag.default).to_owned(),
+                Shown::Digest => {
+                    items.sort_unstable();
+                    format!("set ({:08x})", crc32c::crc32c(items.join(",").as_bytes()))
+                }
+            };
+            let is_switch = flag.protects && ["", "false"].contains(&flag.default);
+            Some(Reported {
+                name: flag.name,
+                value,
+                is_protecting: is_switch.then_some(!items.is_empty() && text != flag.default),
+            })
+        };
+        flags::in_file().filter_map(report).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,133 @@
+//! Each test covers every protection in the table of flags.
+
+use super::*;
+use crate::flags::Bind;
+
+const SECRET: &str = "s3://id:hunter2@bucket/hunter2";
+
+fn protections() -> impl Iterator<Item = &'static Flag> {
+    flags::all().filter(|flag| flag.protects)
+}
+
+/// A value that is not the default.
+fn sample(flag: &Flag) -> &'static str {
+    match flag.bind {
+        Bind::Bool(_) => "true",
+        Bind::Uint(_) => "12",
+        Bind::Period(_) => "1h0m0s",
+        _ => "sample",
+    }
+}
+
+fn load(file: Option<&str>, flags: &[String], environment: &[(String, String)]) -> Result<Config, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let mut flags = flags.to_vec();
+    if let Some(text) = file {
+        std::fs::write(dir.path().join("etcd.yaml"), text).unwrap();
+        flags.push(format!("--config-file={}/etcd.yaml", dir.path().display()));
+    }
+    crate::load::unchecked(&flags, environment)
+}
+
+/// A file that sets this key, whose dots stand for nesting.
+fn file_with(key: &str, flag: &Flag) -> String {
+    let value = match flag.bind {
+        Bind::List(_) => "[sample]",
+        _ => sample(flag),
+    };
+    format!("{}: {value}\n", key.replace('.', ":\n  "))
+}
+
+#[test]
+fn a_flag_or_a_variable_applies_beside_a_file_that_does_not_set_it() {
+    for flag in protections() {
+        let (word, variable) = (
+            format!("--{}={}", flag.name, sample(flag)),
+            (flag.variable(), sample(flag).to_owned()),
+        );
+        for mut config in
+            [load(Some("name: a"), &[word], &[]), load(Some("name: a"), &[], &[variable])].map(Result::unwrap)
+        {
+            assert_eq!(flag.text(&mut config), sample(flag), "{}", flag.name);
+        }
+        if let Some(key) = flag.yaml_key() {
+            let stale = [(flag.variable(), "stale".to_owned())];
+            let mut config = load(Some(&file_with(key, flag)), &[], &stale).unwrap();
+            assert_eq!(flag.text(&mut config), sample(flag), "the file wins for {key}");
+        }
+    }
+}
+
+#[test]
+fn a_misspelt_variable_or_key_is_refused() {
+    for flag in protections() {
+        let variable = flag.variable();
+        for misspelt in [
+            &variable[..variable.len() - 1],
+            &format!("\u{feff}{variable}"),
+            &variable.to_lowercase(),
+        ] {
+            for file in [None, Some("name: a")] {
+                let refusal = load(file, &[], &[(misspelt.to_owned(), sample(flag).to_owned())]).unwrap_err();
+                assert!(refusal.contains(&format!("name it {variable},")), "{refusal}");
+            }
+        }
+        let misspelt = flag.yaml_key().map(|key| key[..key.len() - 1].to_owned());
+        let misplaced = (flag.yaml_key() != Some(flag.name)).then(|| flag.name.to_owned());
+        for key in misspelt.into_iter().chain(misplaced) {
+            let refusal = load(Some(&file_with(&key, flag)), &[], &[]).unwrap_err();
+            assert!(refusal.contains(flag.yaml_key().unwrap_or(flag.name)), "{key}: {refusal}");
+        }
+    }
+    let refusal = load(Some("peer-transport-security:\n  crl-file: a"), &[], &[]).unwrap_err();
+    assert!(refusal.contains("--peer-crl-file"), "{refusal}");
+}
+
+#[test]
+fn other_names_stop_no_start() {
+    let names = "ETCD_PORT ETCD_BACKUP_DIR ETCD_BACKUP_S3 ETCD_BACKUP_PORT ETCD_CA_FILE ETCD_PEER_CA_FILE ETCD_CLIENT_CERT \
+                 ETCD_ROOT_PASSWORD ETCD_AUDIT_LOG_DIR ETCDCTL_CACERT ETCD_HEARTBEAT_INTERVALL ETCD_AUTH_TOKEN_TYPE";
+    let mut environment: Vec<_> = names.split(' ').map(|name| (name.to_owned(), "a".to_owned())).collect();
+    load(None, &[], &environment).unwrap();
+    environment.push(("ETCD_HEARTBEAT_INTERVAL".to_owned(), "invalid".to_owned()));
+    let file = "proxy: 'off'\ndebug: true\nclient-transport-security:\n  ca-file: a\n";
+    load(Some(file), &[], &environment).unwrap();
+    let both = ["ETCD_BACKUP_TO", "ETCD_BACKUP_TOO"].map(|name| (name.to_owned(), "a".to_owned()));
+    load(None, &[], &both).unwrap();
+}
+
+#[test]
+fn a_member_that_lacks_a_setting_of_the_cluster_reports_something_else() {
+    let lacking = Config::new().of_cluster();
+    for flag in protections().filter(|flag| flag.scope != Scope::Member) {
+        let reported = load(None, &[format!("--{}={}", flag.name, sample(flag))], &[])
+            .unwrap()
+            .of_cluster();
+        let (own, other) = reported.iter().zip(&lacking).find(|(own, other)| own != other).unwrap();
+        assert!(own.name == flag.name && own.value != other.value, "{own:?}");
+        assert_eq!(own.is_protecting, other.is_protecting.map(|is_on| !is_on));
+    }
+}
+
+#[test]
+fn a_report_shows_no_place_and_no_name() {
+    let words = ["backup-to", "audit-prefixes", "trusted-ca-file"].map(|name| format!("--{name}={SECRET}"));
+    let mut words = words.to_vec();
+    words.push(format!("--auth-token=jwt,priv-key={SECRET}"));
+    assert!(!format!("{:?}", load(None, &words, &[]).unwrap().of_cluster()).contains("hunter2"));
+}
+
+#[test]
+fn the_quota_takes_a_unit_in_every_place() {
+    let variable = [("ETCD_QUOTA_BACKEND_BYTES".to_owned(), "4GiB".to_owned())];
+    for config in [
+        load(None, &["--quota-backend-bytes=4Gi".to_owned()], &[]),
+        load(None, &[], &variable),
+        load(Some("quota-backend-bytes: 4 GiB"), &[], &[]),
+    ] {
+        assert_eq!(config.unwrap().quota_backend_bytes, 4 << 30);
+    }
+    for invalid in ["4.5", "4XB", "99EiB"] {
+        assert!(load(None, &[format!("--quota-backend-bytes={invalid}")], &[]).is_err(), "{invalid}");
+    }
+}

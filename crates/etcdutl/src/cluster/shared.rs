@@ -1,0 +1,155 @@
+//! `settings.conf`: the settings of all hosts. Each host's `etcd.conf` begins with a copy, so its own lines win.
+
+use std::path::Path;
+
+use compat::strconv::quote;
+
+use super::description::check_setting;
+use super::directory::Directory;
+use super::files::{Kind, malformed};
+use super::{revocation, settings};
+use crate::Failure;
+
+pub(crate) const FILE: &str = "settings.conf";
+/// `install.sh` knows these lines too.
+const BEGIN: &str = "# BEGIN the settings of all hosts. Change them in settings.conf, or override them below.\n";
+const END: &str = "# END the settings of all hosts.\n";
+const HEADER: &str = "# The settings of all hosts, as in etcd.conf. After a change, run etcdutl cluster renew.\n";
+
+/// The copy in a host's file, without its first and last line, and the rest of that file.
+fn split(file: &str) -> Option<(&str, String)> {
+    let (before, rest) = file.split_once(BEGIN.trim_end())?;
+    let (copy, after) = rest.split_once(END.trim_end())?;
+    Some((copy.trim_start(), [before, after.trim_start_matches(['\r', '\n'])].concat()))
+}
+
+/// A host's file with this copy. An own line that only repeats it goes, because it would hide the next change.
+pub(super) fn with_copy(file: &[u8], lines: &str) -> String {
+    let file = String::from_utf8_lossy(file);
+    let file = file.trim_start_matches('\u{feff}');
+    let own = split(file).map_or_else(|| file.to_owned(), |(_, own)| own);
+    let (shared, assigned) = (config::parse_environment(lines), config::parse_environment(&own));
+    let is_repeat = |line: &str| match &config::parse_environment(line)[..] {
+        [only] => shared.contains(only) && assigned.iter().filter(|(name, _)| *name == only.0).count() == 1,
+        _ => false,
+    };
+    let own: String = own.split_inclusive('\n').filter(|line| !is_repeat(line)).collect();
+    [BEGIN, lines, END, &own].concat()
+}
+
+/// The file of a new directory. One from an earlier release or from `rebuild` continues what its first host has.
+fn initial(backup_to: &str, of_host: Option<&[u8]>) -> String {
+    if let Some((copy, _)) = of_host.and_then(|file| split(str::from_utf8(file).ok()?)) {
+        return [HEADER, copy].concat();
+    }
+    let defaults = [
+        ("QUOTA_BACKEND_BYTES", "8589934592"),
+        ("AUTO_COMPACTION_RETENTION", "8h"),
+        ("BACKUP_TO", backup_to),
+        ("BACKUP_RECIPIENTS", ""),
+    ];
+    let line = |(name, default): (&str, &str)| {
+        let value = of_host.map_or_else(|| default.to_owned(), |file| settings::value(file, name).unwrap_or_default());
+        settings::line(&format!("ETCD_{name}"), &value)
+    };
+    let revoked = settings::line("ETCD_CLIENT_CRL_FILE", revocation::INSTALLED);
+    [HEADER.to_owned(), defaults.map(line).concat(), revoked].concat()
+}
+
+/// `own` is a host's generated file.
+fn check(name: &str, value: &str, own: &str) -> Result<(), String> {
+    if !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        return Err(format!("systemd would ignore {}; write NAME=VALUE", quote(name)));
+    }
+    check_setting(name, value).map_err(|failure| failure.text)?;
+    let Some(flag) = config::flags::all().find(|flag| flag.variable() == name) else {
+        // Other variables are for a backup's credentials or a proxy.
+        return match name.to_uppercase().starts_with("ETCD") {
+            true => Err(format!("{name} is no setting; see etcd --help")),
+            false => Ok(()),
+        };
+    };
+    if ["ETCD_ZONE", "ETCD_FORCE_NEW_CLUSTER"].contains(&name) || own.contains(&format!("\n{name}=")) {
+        return Err(format!("{name} belongs into a host's own etcd.conf"));
+    }
+    match value {
+        "" => Ok(()),
+        _ => flag
+            .set(&mut config::Config::new(), value)
+            .map_err(|reason| format!("{name}: {reason}")),
+    }
+}
+
+/// The file's assignments, in the one form that `install.sh` and a shell read as systemd does.
+fn normalized(path: &Path, content: &[u8], own: &str) -> Result<String, Failure> {
+    let text = str::from_utf8(content).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| malformed(path, "save it as UTF-8"))?;
+    let mut assignments = config::parse_environment(text.trim_start_matches('\u{feff}'));
+    for (name, value) in &assignments {
+        check(name, value, own).map_err(|reason| malformed(path, reason))?;
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    assignments.reverse();
+    assignments.retain(|(name, _)| seen.insert(name.clone()));
+    Ok(assignments.iter().rev().map(|(name, value)| settings::line(name, value)).collect())
+}
+
+impl Directory {
+    /// Creates the file if it is missing, and returns the lines for each host's copy.
+    pub(super) fn shared_settings(&mut self) -> Result<String, Failure> {
+        let (path, first) = (self.path.join(FILE), self.description.hosts[0].clone());
+        let content = match self.content(&path)? {
+            Some(content) => content,
+            None => {
+                let of_host = self.content(&self.path.join(format!("hosts/{}/etcd.conf", first.name)))?;
+                let content = initial(&self.description.backup_to, of_host.as_deref());
+                self.add(FILE, content.clone(), Kind::Secret);
+                content.into_bytes()
+            }
+        };
+        normalized(&path, &content, &settings::of_member(&self.description, &first))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &[u8]) -> Result<String, String> {
+        normalized(Path::new(FILE), text, "\nETCD_NAME=a\n").map_err(|failure| failure.text)
+    }
+
+    #[test]
+    fn the_file_is_read_as_people_save_it() {
+        for text in [
+            "ETCD_BACKUP_KEEP=3d",
+            "\u{feff}ETCD_BACKUP_KEEP=3d\r\n",
+            "# A comment\n  ETCD_BACKUP_KEEP = \"3d\" \t\n\n",
+            "ETCD_BACKUP_KEEP=1d\nETCD_BACKUP_KEEP='3d'\n",
+        ] {
+            assert_eq!(read(text.as_bytes()).unwrap(), "ETCD_BACKUP_KEEP=3d\n", "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_line_that_would_have_no_effect_is_refused() {
+        for (text, reason) in [
+            (&b"ETCD_BACKUP_RECIPIENT=age1"[..], "is no setting"),
+            (b"export ETCD_BACKUP_KEEP=3d", "systemd would ignore"),
+            (b"ETCD_BACKUP_KEEP=3d # days", "parse error"),
+            (b"ETCD_NAME=b", "a host's own"),
+            (b"\xff\xfeE\0T\0", "UTF-8"),
+        ] {
+            assert!(read(text).unwrap_err().contains(reason), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_host_keeps_its_own_lines_and_follows_the_others() {
+        let earlier = with_copy(b"A=1\nB=own\nC=own\nC=1\n", "A=1\nB=1\nC=1\nD=1\n");
+        assert_eq!(
+            with_copy(earlier.as_bytes(), "A=2\n"),
+            [BEGIN, "A=2\n", END, "B=own\nC=own\nC=1\n"].concat()
+        );
+    }
+}
