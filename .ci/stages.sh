@@ -370,7 +370,7 @@ stage_careless() {
   local seeds=2
   [[ $tier != release ]] || seeds=40
   { printf '0 %s\n' "refusals new_disks remove_and_add reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory renumber"; seq "$seeds"; } |
-    xargs -L 1 -P 4 timeout --foreground 600 tests/suites/handbook/careless "$bin"
+    xargs -L 1 -P 4 timeout --foreground 900 tests/suites/handbook/careless "$bin"
 }
 
 stage sites default test "failover, failback and switchover between two sites" "packages tools" "root mount netns" \

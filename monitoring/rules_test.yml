@@ -109,7 +109,7 @@ tests:
       - {series: 'quorate_hash_mismatches_total{job="etcd", instance="a"}', values: "0+1x240"}
       - {series: 'quorate_quarantined{job="etcd", instance="b", evidence="database"}', values: "1x240"}
       - {series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="b"}', values: "0x60 3600x179"}
-      - {series: 'quorate_backup_stopped{job="etcd", instance="b"}', values: "1x240"}
+      - {series: 'quorate_backup_stopped{job="etcd-2", instance="b"}', values: "1x240"}
       - {series: 'quorate_protection_enabled{job="etcd", instance="a", flag="client-crl-file"}', values: "1x240"}
       - {series: 'quorate_protection_enabled{job="etcd", instance="b", flag="client-crl-file"}', values: "0x240"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}

@@ -140,8 +140,10 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError
         }
     }
     let is_local = |url: &Url| {
-        url.host_port()
-            .is_none_or(|(host, _)| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+        url.is_unix()
+            || url
+                .host_port()
+                .is_none_or(|(host, _)| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
     };
     // Beside a TLS listener, a plain one is a choice. Without any, the flag would protect nothing.
     if client_tls.client_cert_auth

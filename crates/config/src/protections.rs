@@ -46,20 +46,41 @@ pub(crate) fn apply_beside_file(
     Ok(())
 }
 
+/// Those whose absence leaves the member less protected. A trusted CA already makes a certificate mandatory.
+fn missing(config: &Config) -> impl Iterator<Item = &'static Flag> {
+    unset(config).into_iter().filter(|flag| match flag.name {
+        "client-cert-auth" => config.trusted_ca_file.is_empty(),
+        "peer-client-cert-auth" => config.peer_trusted_ca_file.is_empty(),
+        _ => true,
+    })
+}
+
+/// Scripts name a `ca` or a `crt` file, which is no misspelt `crl` file.
 fn resembles(found: &str, meant: &str) -> bool {
-    let limit = if meant.len() < LONG_NAME_BYTES { 1 } else { 2 };
+    let (found, meant) = (found.to_lowercase(), meant.to_lowercase());
+    let limit = if meant.len() < LONG_NAME_BYTES || meant.contains("crl") {
+        1
+    } else {
+        2
+    };
     // The distance of a long text takes quadratic time.
-    found.len() <= meant.len() + 4 && strsim::osa_distance(&found.to_lowercase(), &meant.to_lowercase()) <= limit
+    found.len() <= meant.len() + 4 && !found.contains("crt") && strsim::osa_distance(&found, &meant) <= limit
+}
+
+fn would_change(flag: &Flag, value: &str) -> bool {
+    let mut config = Config::new();
+    let default = flag.text(&mut config);
+    flag.set(&mut config, value).is_ok() && flag.text(&mut config) != default
 }
 
 /// Refuses an unknown variable that was probably meant to set a protection.
 pub(crate) fn check_variables(config: &Config, environment: &[(String, String)]) -> Result<(), Invalid> {
     let is_known = |name: &str| flags::all().any(|flag| flag.variable() == name);
     let unknown = environment.iter().filter(|(name, value)| !value.is_empty() && !is_known(name));
-    for (name, _) in unknown {
-        let mut meant = unset(config).into_iter().map(Flag::variable);
-        if let Some(meant) = meant.find(|meant| resembles(name, meant)) {
-            let name = compat::strconv::quote(name);
+    for (name, value) in unknown {
+        if let Some(flag) = missing(config).find(|flag| resembles(name, &flag.variable()) && would_change(flag, value))
+        {
+            let (name, meant) = (compat::strconv::quote(name), flag.variable());
             return invalid(&[], format!("the variable {name} has no effect: name it {meant}, or remove it"));
         }
     }
@@ -73,9 +94,10 @@ pub(crate) fn check_keys<'k>(config: &Config, unknown: impl Iterator<Item = &'k 
         let port = section.strip_suffix("transport-security").unwrap_or_default();
         let has_key = |flag: &Flag| flag.yaml_key().is_some_and(|meant| resembles(key, meant));
         let has_name = |flag: &Flag| [last, &format!("{port}{last}")].iter().any(|name| resembles(name, flag.name));
-        let is_in_section = |flag: &Flag| flag.name.starts_with("peer-") == (port == "peer-");
-        let meant = unset(config).into_iter().filter(|flag| has_key(flag) || has_name(flag));
-        if let Some(flag) = meant.max_by_key(|flag| (has_key(flag), is_in_section(flag))) {
+        // A key in one port's section is not meant for the other port.
+        let is_in_section = |flag: &Flag| port.is_empty() || flag.name.starts_with("peer-") == (port == "peer-");
+        let meant = missing(config).filter(|flag| has_key(flag) || (has_name(flag) && is_in_section(flag)));
+        if let Some(flag) = meant.max_by_key(|flag| has_key(flag)) {
             let advice = match flag.yaml_key() {
                 Some(meant) => format!("name it {meant}, where a dot stands for nesting"),
                 None => format!("give the flag --{} instead", flag.name),

@@ -117,7 +117,7 @@ pub(crate) struct Contents {
     /// Each known setting in the file, and its line.
     found: Vec<(&'static Flag, usize)>,
     /// Unknown keys and their lines.
-    unknown: Vec<(String, usize)>,
+    unknown: Vec<(String, Node)>,
     missing_units: Vec<MissingUnit>,
     /// The line at which a second document starts.
     rest: Option<usize>,
@@ -131,14 +131,19 @@ struct MissingUnit {
 }
 
 impl Contents {
+    /// Without those that are off or empty.
     pub(crate) fn unknown_keys(&self) -> impl Iterator<Item = &str> {
-        self.unknown.iter().map(|(key, _)| key.as_str())
+        let nothing = [Value::Null, Value::Bool(false), Value::Text(String::new()), Value::List(Vec::new())];
+        self.unknown
+            .iter()
+            .filter(move |(_, node)| !nothing.contains(&node.value))
+            .map(|(key, _)| key.as_str())
     }
 
     /// Warns of unknown keys, durations that seem to lack their unit, and additional documents.
     pub(crate) fn warn(&self, path: &str) {
-        for (key, line) in &self.unknown {
-            let fields = [field("path", path), field("line", *line), field("key", key)];
+        for (key, node) in &self.unknown {
+            let fields = [field("path", path), field("line", node.line), field("key", key)];
             log::warn("the configuration file has an unknown key; it has no effect", &fields);
         }
         for missing in &self.missing_units {
@@ -347,7 +352,7 @@ impl Contents {
             } else if let Some(successor) = former::find(&full_key.to_lowercase()) {
                 deferred.former.push((full_key, successor, node));
             } else {
-                self.unknown.push((full_key, node.line));
+                self.unknown.push((full_key, node));
             }
         }
         Ok(())

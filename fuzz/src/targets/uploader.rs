@@ -183,6 +183,13 @@ pub(crate) fn listings() -> Iteration {
                 return;
             }
         }
-        panic!("the backup has stopped: {:?} with {:#?}", member.uploader.status(), member.target);
+        // An edit can make a history look encrypted. The member must then write no more, and say so.
+        let is_encrypted = |name: &String| name.starts_with("meta-") && !name.ends_with("-0000000000000000");
+        let (status, target) = (member.uploader.status(), member.target);
+        let is_held_back = status.error.as_ref().is_some_and(|error| error.contains("--backup-recipients"));
+        assert!(
+            is_held_back && target.values().flat_map(BTreeMap::keys).any(is_encrypted),
+            "the backup has stopped: {status:?} with {target:#?}"
+        );
     })
 }

@@ -240,7 +240,7 @@ groups:
           action: "Run etcdctl backup status --cluster, and search the members' logs for \"backup\"."
           runbook_url: "docs/runbooks.md#etcdbackupfailing"
       - alert: EtcdBackupStopped
-        expr: max by (job) (quorate_backup_stopped) == 1 unless on (job) max by (job) (quorate_protection_enabled{flag="backup-to"}) == 1
+        expr: max by (job) (quorate_backup_stopped) == 1 unless on (job) quorate_backup_behind_seconds
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -52,8 +52,8 @@ async function otherOrigin() {
     const read = await fetch(`${member}/v3/kv/range`, request).then(() => "read", () => "refused");
     const socket = new WebSocket(`${member.replace("http", "ws")}/v3/watch`);
     const opened = await new Promise((resolve) => {
-      socket.onopen = () => resolve("open");
-      socket.onerror = () => resolve("refused");
+      socket.addEventListener("open", () => resolve("open"));
+      socket.addEventListener("error", () => resolve("refused"));
     });
     return [blind.type, read, opened];
   }, cluster.endpoints[0]);

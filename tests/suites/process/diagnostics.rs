@@ -345,3 +345,27 @@ async fn a_report_has_the_errors_of_handlers_and_of_the_transport() {
     let public = http(&format!("127.0.0.1:{}", cluster.specs[0].client_port), "GET /diagnostics HTTP/1.1").unwrap();
     assert!(public.contains("request is too large") && !public.contains("/large"), "{public}");
 }
+
+#[tokio::test]
+#[ignore = "long"]
+async fn roots_password_shows_the_doctor_a_lost_quorum() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = testkit::cluster::Cluster::start_with(dir.path(), None, &[("bcrypt-cost", "4")]);
+    cluster.put(0, "key", "value").await;
+    let endpoint = cluster.members[0].as_ref().unwrap().endpoint.clone();
+    let etcdctl = |words: &str| {
+        let mut command = std::process::Command::new(testkit::member::etcd_binary().with_file_name("etcdctl"));
+        let output = command.args(["--endpoints", &endpoint]).args(words.split(' ')).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    etcdctl("user add root:secret");
+    assert!(etcdctl("auth enable").contains("Authentication Enabled"));
+    (1..3).for_each(|index| cluster.kill(index));
+    let names_the_absent = async || {
+        let report = etcdctl("--user=root:secret doctor");
+        if report.contains("Absent: m") { Ok(()) } else { Err(report) }
+    };
+    until(names_the_absent, || cluster.log(0)).await;
+    let wrong = http(&endpoint, "GET /diagnostics HTTP/1.1\r\nAuthorization: Basic cm9vdDp3cm9uZw==").unwrap();
+    assert!(wrong.contains("403 Forbidden"), "{wrong}");
+}

@@ -86,12 +86,16 @@ fn a_misspelt_variable_or_key_is_refused() {
 #[test]
 fn other_names_stop_no_start() {
     let names = "ETCD_PORT ETCD_BACKUP_DIR ETCD_BACKUP_S3 ETCD_BACKUP_PORT ETCD_CA_FILE ETCD_PEER_CA_FILE ETCD_CLIENT_CERT \
-                 ETCD_ROOT_PASSWORD ETCD_AUDIT_LOG_DIR ETCDCTL_CACERT ETCD_HEARTBEAT_INTERVALL ETCD_AUTH_TOKEN_TYPE";
+                 ETCD_ROOT_PASSWORD ETCD_AUDIT_LOG_DIR ETCDCTL_CACERT ETCD_HEARTBEAT_INTERVALL ETCD_AUTH_TOKEN_TYPE \
+                 ETCD_CLIENT_CA_FILE ETCD_CLIENT_CRT_FILE ETCD_CLIENT_CERT_PATH";
     let mut environment: Vec<_> = names.split(' ').map(|name| (name.to_owned(), "a".to_owned())).collect();
     load(None, &[], &environment).unwrap();
     environment.push(("ETCD_HEARTBEAT_INTERVAL".to_owned(), "invalid".to_owned()));
     let file = "proxy: 'off'\ndebug: true\nclient-transport-security:\n  ca-file: a\n";
     load(Some(file), &[], &environment).unwrap();
+    for keys in ["peer-client-cert-auth: false", "peer-client-cert-auth: true\n  trusted-ca-file: a"] {
+        load(Some(&format!("peer-transport-security:\n  {keys}\n")), &[], &[]).unwrap();
+    }
     let both = ["ETCD_BACKUP_TO", "ETCD_BACKUP_TOO"].map(|name| (name.to_owned(), "a".to_owned()));
     load(None, &[], &both).unwrap();
 }

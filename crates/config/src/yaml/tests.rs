@@ -255,7 +255,7 @@ fn no_key_is_silently_ignored() {
     let text =
         "name: m\nsnapshot_count: 7\nclient-transport-security:\n  crl-file: x\n  cert-file: z\n---\nmax-wals: 7\n";
     let contents = contents(text.as_bytes()).unwrap();
-    let unknown: Vec<(&str, usize)> = contents.unknown.iter().map(|(key, line)| (key.as_str(), *line)).collect();
+    let unknown: Vec<(&str, usize)> = contents.unknown.iter().map(|(key, node)| (key.as_str(), node.line)).collect();
     assert_eq!(unknown, [("client-transport-security.crl-file", 4), ("snapshot_count", 2)]);
     assert_eq!((contents.rest, contents.config.max_wals), (Some(7), 5));
     assert_eq!(

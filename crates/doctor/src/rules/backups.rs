@@ -67,7 +67,8 @@ pub(super) fn stopped(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             .responding()
             .filter(|member| member.last("quorate_backup_stopped") == Some(1.0)),
     );
-    if knowing.is_empty() || cluster.responding().any(|member| member.flag("backup-to") == Some("set")) {
+    let has_backup = |member: &Member<'_>| member.report().is_some_and(|report| report.backup.is_some());
+    if knowing.is_empty() || cluster.responding().any(has_backup) {
         return Vec::new();
     }
     let evidence =

@@ -10,6 +10,8 @@ use std::time::Duration;
 use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
 use api::{ClusterId, Code, Error, MemberId, STARTING_MARK, Status};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::Client;
 use dial::Connector as _;
@@ -70,6 +72,8 @@ pub(crate) struct Connection {
     endpoint: dial::Endpoint,
     dialler: Dialler,
     http: dial::Pool<String>,
+    /// Only for `/diagnostics`, which works without the quorum that a login needs.
+    authorization: Option<String>,
     timeout: Duration,
 }
 
@@ -116,7 +120,10 @@ impl Connection {
             format!("{path}?{STARTING_MARK}")
         };
         let fetch = async {
-            let request = http::Request::get(target).header("host", self.endpoint.authority());
+            let mut request = http::Request::get(target).header("host", self.endpoint.authority());
+            if let (Some(value), "/diagnostics") = (&self.authorization, path) {
+                request = request.header("authorization", value);
+            }
             let request = request.body(String::new()).map_err(RequestError::other)?;
             let response = self.http.send(request).await;
             let (head, body) = response
@@ -272,6 +279,13 @@ impl Members {
             dialler: http_dialler.clone(),
             http: dial::Pool::new(4, move || http_dialler.connect(&target)),
             endpoint,
+            authorization: match &self.settings.login {
+                Login::Anonymous => None,
+                Login::Password(name, password) => {
+                    Some(format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))
+                }
+                Login::Token(token) => Some(token.clone()),
+            },
             timeout: self.timeout,
         });
         self.connections.borrow_mut().insert(name, connection.clone());

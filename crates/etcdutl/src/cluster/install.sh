@@ -8,7 +8,7 @@
 #   --no-start       At the first run, do not start the member.
 #   --data-dir=DIR   At the first run, start on the data in DIR, as after a restore or on a volume that has survived.
 #   --new-address    At a later run, also install the URLs that etcdutl cluster move-host has changed.
-#   --force          Skip the checks of the certificates.
+#   --force          Skip the checks of the certificates, and replace a client.crl that this script has not installed.
 set -efu
 cd "$(dirname "$0")"
 # sudo and su can omit these.
@@ -27,6 +27,7 @@ generation=@GENERATION@
 known=@KNOWN@
 # How many certificates client.crl lists.
 revoked=@REVOKED@
+merge="Copy this host's list to client.crl in the cluster's directory, repeat any etcdutl cluster remove-client, run etcdutl cluster renew, and install again."
 
 fail() {
   printf 'Error: %s\n' "$*" >&2
@@ -38,7 +39,7 @@ value() {
   variable=$1
   shift
   sed -n "s/^[[:space:]]*${variable}[[:space:]]*=[[:space:]]*//p" "$@" 2>/dev/null | tail -n 1 |
-    sed "s/[[:space:]]*\$//; s/^'\\(.*\\)'\$/\\1/; t; s/^\"\\(.*\\)\"\$/\\1/"
+    sed "s/[[:space:]]*\$//; s/^\\([\"']\\)\\(.*\\)\\1\$/\\2/"
 }
 
 # The checks below must not judge another value than the member uses.
@@ -50,7 +51,10 @@ check_plain() { # FILE...
 }
 
 variables() { sed -n 's/^[[:space:]]*\([A-Za-z_][A-Za-z0-9_]*\)[[:space:]]*=.*/\1/p' "$@" 2>/dev/null | sort -u; }
-shared='/# BEGIN the settings of all hosts/,/^# END the settings of all hosts/'
+differing() { awk '{ count[$0] += FILENAME == ARGV[1] ? 1 : -1 } END { for (it in count) if (count[it]) print it }' "$@" 2>/dev/null | variables; }
+shared() { sed -n '/# BEGIN the settings of all hosts/,/^# END the settings of all hosts/p' etcd.conf; }
+# It tells the shared lines in the settings from this host's own, wherever those are.
+last_shared=/etc/etcd/.shared
 
 installed() { value "$1" /etc/default/etcd $settings; }
 checksum() { cat "$@" 2>/dev/null | sha256sum | cut -c 1-16; }
@@ -73,28 +77,53 @@ adopt() { # VARIABLE...
   done
 }
 
+# The settings file would override these places, or conflict with them.
+is_set_elsewhere() { # VARIABLE
+  flag=--$(echo "${1#ETCD_}" | tr '[:upper:]_' '[:lower:]-')
+  grep -RqsE "^[^#]*(\\b$1=|$flag([^a-z-]|\$))" /etc/default/etcd /etc/systemd/system/etcd.service /etc/systemd/system/etcd.service.d ||
+    grep -qsE "^[[:space:]]*DAEMON_ARGS.*$flag([^a-z-]|\$)" $settings
+}
+
+remember_shared() {
+  install -m 600 /dev/null $last_shared
+  shared >$last_shared
+}
+
 # An own line that only repeats a shared one goes, because it would hide the next change. Values can be secret.
 install_shared_settings() {
+  own=$(sed '1s/^\xef\xbb\xbf//; s/\r$//; /^# [A-Z]* the settings of all hosts/d' $settings 2>/dev/null || true)
+  if [ -s $last_shared ]; then
+    own=$(printf '%s\n' "$own" | grep -avxFf $last_shared || true)
+  elif [ -z "$(installed ETCD_AUTO_COMPACTION_RETENTION)" ]; then
+    # Whoever has removed that line wants to keep the history.
+    own=$(printf '%s\nETCD_AUTO_COMPACTION_RETENTION=' "$own")
+  fi
   install -g "$(id -g etcd)" -m 640 /dev/null $settings.new
-  sed -n "${shared}p" etcd.conf >$settings.new
-  own=$(sed "1s/^\xef\xbb\xbf//; ${shared}d" $settings 2>/dev/null || true)
+  shared >$settings.new
   for it in $(variables $settings.new); do
-    [ "$(printf '%s\n' "$own" | value "$it")" != "$(value "$it" $settings.new)" ] ||
+    if is_set_elsewhere "$it"; then
+      sed -i "/^$it=/d" $settings.new
+    elif [ "$(printf '%s\n' "$own" | value "$it")" = "$(value "$it" $settings.new)" ]; then
       own=$(printf '%s\n' "$own" | sed "/^[[:space:]]*${it}[[:space:]]*=/d")
+    fi
   done
   printf '%s\n' "$own" >>$settings.new
-  for it in $(variables $settings $settings.new); do
+  for it in $(differing $settings $settings.new); do
     [ "$(installed "$it")" = "$(value "$it" /etc/default/etcd $settings.new)" ] ||
       echo "Changed $it in $settings. It applies after a restart: see etcdctl member ok-to-stop."
   done
   sync $settings.new
   mv -f $settings.new $settings
+  remember_shared
 }
 
 report_differences() {
-  for it in $(variables etcd.conf $settings); do
+  for it in $(differing etcd.conf $settings); do
     [ "$(installed "$it")" = "$(value "$it" etcd.conf)" ] || echo "$it differs on this host, and was kept."
   done
+  if [ "$revoked" -gt 0 ] && [ "$(installed ETCD_CLIENT_CRL_FILE)" != /etc/etcd/client.crl ]; then
+    echo "Warning: this member does not read /etc/etcd/client.crl, so it accepts the certificates that it revokes. $merge Then remove this host's own setting."
+  fi
 }
 
 check_files() {
@@ -183,14 +212,20 @@ install_certificates() {
     install -o $owner -g "$(id -g etcd)" -m $mode "$file" /etc/etcd/.staged
     etcd_can -r "/etc/etcd/.staged/$file" || fail "the user etcd cannot read files in /etc/etcd. Check the owners and modes with: namei -l /etc/etcd"
   done
-  # An older copy of this directory must not undo a revocation.
-  list=client.crl
-  if [ -s /etc/etcd/$list ] && [ "0$(value REVOKED /etc/etcd/rotation)" -gt "$revoked" ]; then
-    list=/etc/etcd/$list revoked=$(value REVOKED /etc/etcd/rotation)
-    echo "$list revokes more certificates than the one here, and was kept."
+  # Neither an older copy of this directory nor its first list may undo a revocation.
+  list=client.crl count=$revoked last=$(checksum client.crl)
+  if [ -s /etc/etcd/$list ] && ! is_same $list; then
+    reason=
+    [ "0$(value REVOKED /etc/etcd/rotation)" -le "$revoked" ] || reason="it revokes more certificates than the one here."
+    [ "$(checksum /etc/etcd/$list)" = "$(value CRL /etc/etcd/rotation)" ] || [ $is_forced = yes ] ||
+      reason="it is this host's own, so remove-client has no effect here. $merge Add --force to replace it then."
+    if [ -n "$reason" ]; then
+      list=/etc/etcd/$list count=$(value REVOKED /etc/etcd/rotation) last=$(value CRL /etc/etcd/rotation)
+      echo "Warning: $list was kept, because $reason"
+    fi
   fi
   install -m 644 $list /etc/etcd/.staged
-  printf 'FORMAT=1\nGENERATION=%s\nVALID_FROM=%s\nREVOKED=%s\n' "$generation" "$valid_from" "$revoked" >/etc/etcd/.staged/rotation
+  printf 'FORMAT=1\nGENERATION=%s\nVALID_FROM=%s\nREVOKED=%s\nCRL=%s\n' "$generation" "$valid_from" "$count" "$last" >/etc/etcd/.staged/rotation
   # shellcheck disable=SC2086 # It is a list.
   if [ -e /etc/etcd/peer.pem ] && ! is_same $files; then
     install -d -m 700 /etc/etcd/previous
@@ -313,6 +348,7 @@ set_up() {
   install -g "$(id -g etcd)" -m 640 etcd.conf $settings.new
   [ -z "$chosen_data" ] || append $settings.new ETCD_DATA_DIR "$chosen_data"
   mv -f $settings.new $settings
+  remember_shared
   await_mounts
   if [ $starts = no ]; then
     echo "Installed the files of $name. To start it: systemctl enable --now etcd"

@@ -31,7 +31,7 @@ pub(super) struct Record {
     pub kept: String,
     /// The member's former files have all moved.
     pub is_installing: bool,
-    /// The recovered cluster, the addresses of its hosts, and its first revision if it was recovered here.
+    /// The recovered cluster, the addresses of its hosts, and its first revision if that is known here.
     pub cluster: u64,
     pub peer_urls: Vec<String>,
     pub revision: i64,
@@ -50,7 +50,12 @@ pub(super) struct Set {
 }
 
 impl Set {
-    fn of(config: &Config) -> Set {
+    pub(super) fn has_data(&self) -> bool {
+        let mut files = self.wal.read_dir().into_iter().flatten().flatten();
+        self.snap.join("db").exists() || files.any(|file| file.path().extension().is_some_and(|it| it == "wal"))
+    }
+
+    pub(super) fn of(config: &Config) -> Set {
         Set {
             member: config.member_dir(),
             snap: config.snap_dir(),
@@ -229,9 +234,9 @@ impl<'a> Sets<'a> {
 
     /// The member may run as another user, and must be able to remove it.
     fn bar_older_servers(&self) -> Result<(), Failure> {
-        let (data_dir, bar) = (&self.config.data_dir, self.config.data_dir.join(lifecycle::BAR_TO_OLDER_SERVERS));
+        let bar = self.config.data_dir.join(lifecycle::BAR_TO_OLDER_SERVERS);
         self.create(&bar)?;
-        match (data_dir.metadata(), bar.parent()) {
+        match (self.config.recovery_dir().metadata(), bar.parent()) {
             (Ok(found), Some(dir)) => give(dir, found.uid(), found.gid()).map_err(failed("chown", dir)),
             _ => Ok(()),
         }

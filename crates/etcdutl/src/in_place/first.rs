@@ -96,7 +96,7 @@ pub(crate) fn recover(
     };
     let mut staged = match data {
         Data::Directories => {
-            host.check_nothing_aside(found.as_ref().ok())?;
+            host.check_nothing_aside()?;
             Staged::of(recover::from_directories(disk, &request, &options, logger)?)
         }
         Data::Backup { url, until: Until::Newest }

@@ -16,7 +16,7 @@ use api::ClusterId;
 use lifecycle::{Assessment, Owner, Remedy};
 use world::DynDisk;
 
-use self::exchange::{BEFORE, Record, STAGED, Sets};
+use self::exchange::{BEFORE, Record, STAGED, Set, Sets};
 use self::settings::Settings;
 use crate::Failure;
 use crate::recover::survivor;
@@ -61,11 +61,10 @@ impl<'a> Host<'a> {
             .or_else(invited)
     }
 
-    /// Fails if the data that counts is what an earlier command has set aside, because the cluster for which it did that
-    /// has never run here. `found` are the member's current files.
-    fn check_nothing_aside(&self, found: Option<&Assessment>) -> Result<(), Failure> {
-        let has_run = found.is_some_and(|found| found.overview.log.last.term > 1);
-        let has_data = |record: &Record| self.sets.named(&record.kept).snap.join("db").exists();
+    /// Fails if this host has only what a `rejoin` has set aside, because it has not joined that cluster yet.
+    fn check_nothing_aside(&self) -> Result<(), Failure> {
+        let has_run = Set::of(&self.settings.member).has_data();
+        let has_data = |record: &Record| self.sets.named(&record.kept).has_data();
         let is_current = |record: &&Record| Some(ClusterId(record.cluster)) == self.cluster() && has_data(record);
         match self.sets.records()?.iter().rfind(is_current) {
             Some(record) if !has_run && record.installed == STAGED => {

@@ -52,6 +52,7 @@ pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Res
     let record = Record {
         cluster: cluster.0,
         peer_urls: invitation.peer_urls,
+        revision: request.recovered_to.map_or(0, |point| point.first_revision),
         ..Record::default()
     };
     host.install(record, |kept| {
@@ -62,12 +63,20 @@ pub(crate) fn rejoin(disk: &DynDisk, sources: &Sources, request: &Rejoin) -> Res
 impl Host<'_> {
     fn check_nothing_more(&self, point: Point, request: &Rejoin) -> Result<(), Failure> {
         let found = self.assess();
-        self.check_nothing_aside(found.as_ref().ok())?;
+        self.check_nothing_aside()?;
         let text = match &found {
             Ok(found) if point.compare(found) == Comparison::NothingMore => return Ok(()),
             Ok(found) if point.is_foreign(found) => "this host has the data of another cluster than the recovery used",
             Ok(_) => "this host has newer data than the recovery used",
             Err(_) => "this host may have newer data than the recovery used",
+        };
+        let issued = found.as_ref().ok().and_then(|found| Some(found.database.as_ref().ok()?.revision));
+        let overlap = match issued {
+            Some(issued) if issued > point.first_revision => format!(
+                "\nThe recovered cluster issues revisions again that clients have seen, so their watches would miss \
+                 changes. First undo it and repeat it with --bump-revision={issued}, or restart all clients"
+            ),
+            _ => String::new(),
         };
         let here = found.map_or_else(|failure| failure.text, |found| describe(&found));
         let used = format!("revision {} and Raft index {}", point.revision, point.index);
@@ -82,7 +91,7 @@ impl Host<'_> {
              To keep this data, stop the recovered members, and undo the recovery on their hosts \
              ({}). Then start the old members if they are a quorum, or recover here:\n  \
              etcdutl recover --in-place --bump-revision={bump}{words}\nTo give this data up instead:\n  \
-             etcdutl rejoin --cluster-id={cluster} --peer-urls={} --discard-newer{words}",
+             etcdutl rejoin --cluster-id={cluster} --peer-urls={} --discard-newer{words}{overlap}",
             Remedy::Undo(cluster),
             shell_word(request.peer_urls.join(","))
         )))

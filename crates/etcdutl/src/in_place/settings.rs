@@ -145,13 +145,10 @@ impl Settings {
         // A new volume belongs to root.
         let of_package = || self.sources.is_package().then(|| id("-u").zip(id("-g")))?;
         let config = &self.member;
-        let parent = config.data_dir.parent().map(Path::to_owned);
+        let dirs = [config.wal_dir(), config.data_dir.clone()].into_iter();
         let of_directories = || {
-            [config.wal_dir(), config.data_dir.clone()]
-                .into_iter()
-                .chain(parent)
-                .filter_map(of)
-                .max()
+            let own = dirs.filter_map(of).max().filter(|(user, _)| *user != 0);
+            own.or_else(|| of(config.data_dir.parent()?.to_owned()))
         };
         of(config.db_path()).or_else(of_package).or_else(of_directories)
     }

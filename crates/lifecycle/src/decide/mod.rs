@@ -171,7 +171,7 @@ impl Succession {
             Spent::Force => format!(
                 "--force-new-cluster: {found}. The flag is now spent, so the next start is an ordinary one. If this \
                  member was removed, add it again (etcdctl member add). To abandon the running cluster anyway, stop its \
-                 members, and {OVERRIDE}"
+                 members, and {OVERRIDE}. If it is an unrelated one at a reused address, do that without stopping them"
             ),
             Spent::Recovery => format!(
                 "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, put \

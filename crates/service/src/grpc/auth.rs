@@ -9,12 +9,12 @@ use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::Encoded;
 use member::{AuthRequest, AuthResponse, Body, Request, Response, check_name};
-use telemetry::log::{self, error_field, field};
+use telemetry::log;
 
 use super::decode;
 use super::kv::unexpected_response;
 use crate::auth::Caller;
-use crate::node::{Node, encode};
+use crate::node::{Node, check_password, encode};
 
 /// Handles the Auth methods whose request is proposed unchanged.
 pub(crate) async fn propose(node: Arc<Node>, caller: Caller, body: Body, message: Bytes) -> Result<Encoded, Status> {
@@ -107,25 +107,5 @@ pub(crate) async fn authenticate(node: Arc<Node>, caller: Caller, message: Bytes
             }
             _ => return encode_response(&node, response),
         }
-    }
-}
-
-/// Verifies the password, and returns the auth revision at which it was valid.
-async fn check_password(node: &Node, caller: &Caller, request: &pb::AuthenticateRequest) -> Result<u64, Status> {
-    let log_rejection = |status: Status| {
-        if status != Status::from(Error::AuthNotEnabled) {
-            let fields = [field("user", &request.name), error_field(&status.message)];
-            log::warn("invalid authentication was requested", &fields);
-        }
-        status
-    };
-    let (stored_hash, revision) = node.auth.password_of(&request.name).map_err(log_rejection)?;
-    let given = request.password.clone();
-    // Verifying costs a bcrypt hash, which must not block a connection thread.
-    let compare = move || member::password_matches(&given, &stored_hash);
-    if node.pools.passwords.run(caller.client(), compare).await? {
-        Ok(revision)
-    } else {
-        Err(log_rejection(Error::AuthFailed.into()))
     }
 }

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::pb::etcdserverpb as pb;
 use api::{Error, Status};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use member::{Auth, AuthInfo};
-use telemetry::log;
+use telemetry::log::{self, error_field, field};
 
-use super::{Local, Reads};
+use super::{Local, Node, Reads};
 use crate::auth::{AuthConfig, Caller, TokenProvider, fill_random, random_token_prefix, unix_seconds};
 
 /// The interval at which a caller checks whether this member has applied the entry that issued its simple token.
@@ -142,16 +145,6 @@ impl Callers {
         Ok(self.local.auth.check_root(&auth_info)?)
     }
 
-    /// The same for an HTTP request. Unlike a call of the gateway, it may log in by its certificate.
-    pub(crate) async fn require_root_for_page(&self, page: gateway::Metadata) -> Result<(), Status> {
-        match page.certificate() {
-            Some(name) if self.auth_config.client_cert_auth && page.get("authorization").is_none() => {
-                Ok(self.local.auth.check_root(&self.local.auth.auth_info(name.to_owned()))?)
-            }
-            _ => self.require_root(&Caller::Gateway(page)).await,
-        }
-    }
-
     /// Runs `check` and then `read`, and retries both if the auth revision changed meanwhile. Otherwise a caller could
     /// see a value that was written after its permission was revoked.
     ///
@@ -210,4 +203,51 @@ impl Callers {
             TokenProvider::None => Err(Error::AuthFailed.into()),
         }
     }
+}
+
+/// Verifies the password, and returns the auth revision at which it was valid.
+pub(crate) async fn check_password(
+    node: &Node,
+    caller: &Caller,
+    request: &pb::AuthenticateRequest,
+) -> Result<u64, Status> {
+    let log_rejection = |status: Status| {
+        if status != Status::from(Error::AuthNotEnabled) {
+            let fields = [field("user", &request.name), error_field(&status.message)];
+            log::warn("invalid authentication was requested", &fields);
+        }
+        status
+    };
+    let (stored_hash, revision) = node.auth.password_of(&request.name).map_err(log_rejection)?;
+    let given = request.password.clone();
+    // Verifying costs a bcrypt hash, which must not block a connection thread.
+    let compare = move || member::password_matches(&given, &stored_hash);
+    if node.pools.passwords.run(caller.client(), compare).await? {
+        Ok(revision)
+    } else {
+        Err(log_rejection(Error::AuthFailed.into()))
+    }
+}
+
+/// As [`Callers::require_root`], for an HTTP request. Unlike a call of the gateway, it may log in by its certificate, or
+/// by a password. A token would need a quorum, and the doctor must work without one.
+pub(crate) async fn require_root_for_page(node: &Node, page: gateway::Metadata) -> Result<(), Status> {
+    let basic = page
+        .get("authorization")
+        .and_then(|value| STANDARD.decode(value.strip_prefix(b"Basic ")?).ok());
+    let basic = basic.and_then(|bytes| String::from_utf8(bytes).ok());
+    let name = match (basic.as_ref().and_then(|text| text.split_once(':')), page.certificate()) {
+        _ if !node.auth.is_enabled() => return Ok(()),
+        (Some((name, password)), _) => {
+            let (name, password) = (name.to_owned(), password.to_owned());
+            let request = pb::AuthenticateRequest { name, password };
+            check_password(node, &Caller::Gateway(page), &request).await?;
+            request.name
+        }
+        (None, Some(name)) if node.callers.auth_config.client_cert_auth && page.get("authorization").is_none() => {
+            name.to_owned()
+        }
+        _ => return node.callers.require_root(&Caller::Gateway(page)).await,
+    };
+    Ok(node.auth.check_root(&node.auth.auth_info(name))?)
 }

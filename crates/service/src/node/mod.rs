@@ -42,7 +42,7 @@ use crate::tracing::Tracer;
 
 pub(crate) use self::audit::{AuditedCall, Auditor};
 pub(crate) use budget::WorkBudget;
-pub(crate) use callers::Callers;
+pub(crate) use callers::{Callers, check_password, require_root_for_page};
 pub(crate) use commits::Commits;
 pub(crate) use condition::Condition;
 pub(crate) use copies::{Copies, DatabaseCopy};

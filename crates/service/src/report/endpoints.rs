@@ -39,7 +39,7 @@ impl StatusSource for MemberEndpoints {
     fn diagnostics(&self, caller: Metadata) -> BoxFuture<Result<Vec<u8>, String>> {
         let node = self.node.clone();
         Box::pin(async move {
-            let permitted = node.callers.require_root_for_page(caller).await;
+            let permitted = crate::node::require_root_for_page(&node, caller).await;
             permitted
                 .map_err(|error| format!("with authentication on, this needs the root role: {}", error.message))?;
             let mut report = node.diagnostics.report();

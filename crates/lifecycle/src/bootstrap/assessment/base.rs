@@ -146,13 +146,22 @@ fn differs_from_later_checksums(disk: &DynDisk, config: &Config, path: &Path) ->
 }
 
 /// A restore restarts the Raft index. So an earlier snapshot can seem to fit the WAL, and skip its entries.
-pub(super) fn predates_restore(disk: &DynDisk, config: &Config, database: &Database, wal_end: u64) -> bool {
+/// `forces` are those of the WAL. A database from before one lacks its bump.
+pub(super) fn predates_restore(
+    disk: &DynDisk,
+    config: &Config,
+    database: &Database,
+    wal_end: u64,
+    forces: &[crate::owner::Forced],
+) -> bool {
     let applied = database.backend.consistent_index().0;
+    let later = forces.iter().filter(|forced| forced.index > applied);
+    let least = later.fold(0, |least: i64, forced| least.saturating_sub_unsigned(forced.bump));
     // If both the database and the WAL were replaced, the checksum file is a leftover, and ends before or after both.
     // At an equal index, a tool has edited the database.
     let belongs_to_wal = |index: u64| index <= wal_end && !(index..=wal_end).contains(&applied);
     last_consistent_index(disk, &config.member_dir().join("checksums")).is_some_and(belongs_to_wal)
-        && revision_offset(disk, config, database) != 0
+        && !(least..=0).contains(&revision_offset(disk, config, database))
 }
 
 /// How far this database's revision is from that which the member of `config` had at its Raft index.

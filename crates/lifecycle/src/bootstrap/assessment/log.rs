@@ -173,7 +173,7 @@ pub struct Log {
     pub identity: Option<(ClusterId, MemberId)>,
     /// That member with each birth that a segment names. There is one more after each force.
     pub(super) owners: Vec<Owner>,
-    forces: Vec<Forced>,
+    pub(super) forces: Vec<Forced>,
     /// In file order. Damage and a leader's snapshot each end a run.
     pub runs: Vec<Run>,
     /// The last entry, or a leader's snapshot that has replaced it.

@@ -191,7 +191,9 @@ impl Assessment {
         {
             stored.doubt = Some(base::DIFFERS.to_owned());
         }
-        let predates = |opened: Database| base::predates_restore(disk, config, &opened, overview.log.last.index);
+        let predates = |opened: Database| {
+            base::predates_restore(disk, config, &opened, overview.log.last.index, &overview.log.forces)
+        };
         if Database::open(disk, &config.db_path(), base::read_only()).is_ok_and(predates) {
             // Its index is another cluster's, so it is neither ahead nor worth accepting.
             database = Err(base::PREDATES_RESTORE.to_owned());

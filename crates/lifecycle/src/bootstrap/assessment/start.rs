@@ -57,7 +57,7 @@ pub(in crate::bootstrap) fn examine(
     if let Some(stored) = &stored
         && stored.backend.lacks_checksums()
         && !config.force.is_unspent()
-        && predates_restore(disk, config, stored, wal_end)
+        && predates_restore(disk, config, stored, wal_end, &[])
     {
         return Err(backend::BackendError::Damaged(PREDATES_RESTORE.to_owned()).into());
     }
