@@ -311,6 +311,34 @@ async fn after_an_undo_the_manuals_bump_repeats_no_revision_on_another_host() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn only_a_snapshot_from_before_a_force_is_added_to_its_wal() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    let leader = hosts.cluster.leader().await;
+    let survivor = if leader == 0 { 2 } else { 0 };
+    let save = format!(
+        "etcdctl --endpoints=127.0.0.1:{} snapshot save",
+        hosts.cluster.specs[leader].client_port
+    );
+    hosts.run(survivor, &format!("{save} before.db")).unwrap();
+    hosts.cluster.members[survivor].take().unwrap().terminate();
+    hosts.cluster.put(leader, "key", "missed").await;
+    hosts.run(survivor, &format!("{save} after.db")).unwrap();
+    hosts.stop((0..3).filter(|index| *index != survivor));
+    hosts.cluster.add_flags(survivor, &["--force-new-cluster"]);
+    hosts.cluster.restart(survivor);
+    hosts.cluster.put(survivor, "other", "new").await;
+    hosts.cluster.members[survivor].take().unwrap().terminate();
+
+    let database = hosts.data(survivor).join("member/snap/db");
+    let recover = |file: &str| hosts.run(survivor, &format!("cp {file} {} && {RECOVER}", database.display()));
+    assert!(recover("after.db").unwrap_err().contains("belong to different clusters"));
+    let report = recover("before.db").unwrap();
+    assert!(report.contains("database  intact"), "{report}");
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_rehearsal_on_other_hosts_leaves_production_alone() {
     let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut production = Hosts::start(dir.path(), 2, &[]).await;

@@ -13,6 +13,8 @@ use super::{Host, Settings, Sources};
 use crate::Failure;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
+const ATTEMPTS: usize = 3;
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the report for the operator.
 ///
@@ -77,6 +79,14 @@ fn check_down(settings: &Settings, urls: &[String], clusters: &[Option<ClusterId
                     .then(|| format!("the recovered cluster may still run at {text}: {error}"))
             }
         }
+    };
+    // The undo on another host holds its peer port for a moment.
+    let ask = async |text: &String| {
+        for _ in 1..ATTEMPTS {
+            ask(text).await?;
+            tokio::time::sleep(PAUSE).await;
+        }
+        ask(text).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;

@@ -114,11 +114,16 @@ impl Run {
 impl Log {
     /// Whether a database has gone on in the cluster that a force in this WAL has left.
     pub(super) fn has_left(&self, base: &super::Base) -> bool {
+        // A force is preceded by one entry for each other member, which removes it.
+        let has_missed_removal = |forced: &Forced| {
+            (1..base.members.members.len() as u64).contains(&forced.index.saturating_sub(base.last.index))
+        };
         let forced = self.forces.iter().rfind(|forced| forced.index <= base.last.index);
-        forced
-            .and_then(|it| it.origin)
-            .zip(base.origin)
-            .is_some_and(|(own, other)| own != other)
+        self.forces.iter().any(has_missed_removal)
+            || forced
+                .and_then(|it| it.origin)
+                .zip(base.origin)
+                .is_some_and(|(own, other)| own != other)
     }
 
     /// The last entry that may change data. A new leader's first one is empty.
