@@ -47,6 +47,6 @@ pub use remedy::{Remedy, shell_word};
 pub use removal::{Address, PROBE_INTERVAL, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, RemovalStep};
 pub use repair::{Evidence, Quarantine, REPEAT_WINDOW, RepairFiles};
 pub use scrub::{Scrub, ScrubProgress};
-pub use succession::{LineageFiles, Observer, Suspect, Verdict};
+pub use succession::{Founder, LineageFiles, Observer, Suspect, Verdict};
 pub use survey::{Claim, ExistingCluster, Response, Status, reported_members, token_hash};
 pub use ticket::{Invitation, Ticket, TicketFile};

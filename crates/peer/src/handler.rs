@@ -271,6 +271,12 @@ impl Transport {
             shared.warn_rate_limited("failed version compatibility check", &fields);
             return Err("incompatible version");
         }
+        let births = headers.get(crate::BIRTH_HEADER).zip(shared.headers.get(crate::BIRTH_HEADER));
+        let from = parse_id(name);
+        // A member that a force has left out must learn that it was removed.
+        let is_exempt =
+            births.is_some_and(|(theirs, own)| theirs == own) || from.is_some_and(|from| shared.host.is_removed(from));
+        let is_stranger = !is_exempt && from.is_some_and(|from| shared.host.is_stranger(from, peer_urls(headers)));
         let cluster = headers.get("x-etcd-cluster-id").map_or(&b""[..], HeaderValue::as_bytes);
         if cluster != shared.config.cluster.to_string().as_bytes() {
             let fields = [
@@ -280,10 +286,7 @@ impl Transport {
             shared.warn_rate_limited("request cluster ID mismatch", &fields);
             return Err("cluster ID mismatch");
         }
-        let births = headers.get(crate::BIRTH_HEADER).zip(shared.headers.get(crate::BIRTH_HEADER));
-        // A member that a force has left out must learn that it was removed.
-        let is_removed = || parse_id(name).is_some_and(|from| shared.host.is_removed(from));
-        if births.is_some_and(|(theirs, own)| theirs != own) && !is_removed() {
+        if is_stranger || (births.is_some() && !is_exempt) {
             let fields = [("remote-peer-server-name", Value::from(name))];
             shared.warn_rate_limited("rejected a member of another cluster that has the same ID", &fields);
             return Err("cluster ID mismatch");
@@ -299,7 +302,7 @@ impl Transport {
     }
 
     fn add_remote_as(&self, from: MemberId, headers: &HeaderMap) {
-        let urls = headers.get("x-peerurls").and_then(|urls| urls.to_str().ok()).unwrap_or_default();
+        let urls = peer_urls(headers);
         if urls.is_empty() || self.is_peer(from) {
             return;
         }
@@ -348,6 +351,10 @@ async fn read_snapshot_message(mut body: RequestBody) -> Result<(Message, ImageR
 }
 
 /// Parses a member ID in lower- or upper-case hex.
+fn peer_urls(headers: &HeaderMap) -> &str {
+    headers.get("x-peerurls").and_then(|urls| urls.to_str().ok()).unwrap_or_default()
+}
+
 fn parse_id(text: &str) -> Option<MemberId> {
     let digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     u64::from_str_radix(text, 16).ok().filter(|_| digits).map(MemberId)

@@ -62,6 +62,11 @@ pub trait Host: Send + Sync + 'static {
     /// Whether `id` belongs to a removed member. Called for every message, so it must be cheap.
     fn is_removed(&self, id: MemberId) -> bool;
 
+    /// Asked about the sender of each request, unless it has this member's birth or was removed. `true` rejects it.
+    fn is_stranger(&self, _id: MemberId, _peer_urls: &str) -> bool {
+        false
+    }
+
     /// A message to this peer was lost.
     fn report_unreachable(&self, id: MemberId);
 

@@ -1,7 +1,7 @@
 //! `--strict-bootstrap`: settings that form their cluster only once.
 
 use api::pb::etcdserverpb as pb;
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, MEMBER_ADD};
 use testkit::wait::until;
 
 use crate::auto_join::{configured, wait_for_line, wait_for_voters};
@@ -145,6 +145,47 @@ async fn two_of_three_found_a_cluster_only_by_the_printed_flag_and_the_third_joi
     cluster.put(0, "key", "value").await;
     cluster.restart(2);
     assert_eq!(cluster.get(2, "key", false).await.unwrap(), "value");
+}
+
+/// kubeadm's first member keeps its flags while the cluster grows.
+#[tokio::test]
+#[ignore = "long"]
+async fn an_emptied_founder_stops_when_its_cluster_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[1, 2, 3]);
+    cluster.add_flags(0, &["--strict-reconfig-check=false"]);
+    cluster.restart(0);
+    cluster.put(0, "key", "value").await;
+    for index in [1, 2] {
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![format!("http://127.0.0.1:{}", cluster.specs[index].peer_port)],
+            is_learner: false,
+        };
+        let _: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &request).await;
+        cluster.restart(index);
+        wait_for_voters(&cluster, index + 1, 0).await;
+    }
+    cluster.wait_for_convergence().await;
+    (1..3).for_each(|index| cluster.kill(index));
+    erase(&mut cluster, 0);
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "key", false).await, None);
+
+    (1..3).for_each(|index| cluster.restart(index));
+    wait_for_line(&cluster, 0, "move its data and WAL directories aside").await;
+    assert_eq!(cluster.get(1, "key", false).await.as_deref(), Some("value"));
+    erase(&mut cluster, 0);
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "etcdctl member replace m0").await;
+}
+
+#[tokio::test]
+async fn the_files_of_any_recovery_prevent_a_founding() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[1]);
+    std::fs::create_dir_all(cluster.specs[0].data.join("before-recovery.2")).unwrap();
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "other files show that this member has had data").await;
 }
 
 #[tokio::test]

@@ -98,7 +98,9 @@ fn decide(standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
         _ if standing.force == Force::Twice => return Decision::Start(course),
         _ if course != Course::Resume => (Rivals::of_forced(standing.owner, &standing.others), Spent::Force),
         // A force that was cut off may not have ended the verdict yet.
-        (Some(verdict), _) if !standing.is_alone => return Decision::Superseded(verdict.clone()),
+        (Some(verdict), _) if !standing.is_alone || verdict.record.is_founder => {
+            return Decision::Superseded(verdict.clone());
+        }
         (_, None) => return Decision::Start(course),
         (_, Some(Recovery::Of(rivals))) => (rivals.clone(), Spent::Recovery),
         (_, Some(Recovery::Refused)) => {

@@ -8,7 +8,7 @@ use super::*;
 use crate::lineage::{Lineage, Predecessor};
 use crate::owner::Owner;
 use crate::removal::Reception;
-use crate::succession::{Observer, Suspect};
+use crate::succession::{Founder, Observer, Suspect};
 use crate::survey::{ExistingCluster, Status};
 
 const OLD: ClusterId = ClusterId(100);
@@ -317,4 +317,68 @@ fn a_verdict_condemns_only_the_data_that_it_names() {
         member: MemberId(12),
         ..OWNER
     }));
+}
+
+/// m2 has lost its data, and has founded a cluster with its old IDs.
+fn founder() -> Founder {
+    Founder {
+        owner: Owner {
+            birth: Some(Birth(9)),
+            ..OWNER
+        },
+        name: "m2".to_owned(),
+        peer_urls: vec!["m2".to_owned()],
+    }
+}
+
+fn called_by(heard: &str) -> Option<Verdict> {
+    founder().judge(&(MemberId(1), "m1".to_owned()), &response(heard).status)
+}
+
+#[test]
+fn a_founder_stops_only_for_a_working_cluster_that_lists_it() {
+    for (heard, stops) in [
+        ("m1 serves", true),
+        ("m1 serves a restore", true),
+        ("m1 has no leader", false),
+        ("m1 serves a stranger", false),
+        ("m1 serves alone", false),
+        ("m1 was founded again", false),
+    ] {
+        assert_eq!(called_by(heard).is_some(), stops, "{heard}");
+    }
+}
+
+#[test]
+fn a_founder_knows_a_stranger_only_while_it_leads_alone() {
+    let is_stranger = |ids: &[u64], learner: u64, leader| {
+        let listed = members(ids).into_iter().map(|it| {
+            let is_learner = it.id == learner;
+            (it.id, Member { is_learner, ..it })
+        });
+        let state = State {
+            members: listed.collect(),
+            ..State::default()
+        };
+        founder().is_stranger(MemberId(1), &state, MemberId(leader))
+    };
+    assert!(is_stranger(&[2], 0, 2) && is_stranger(&[2, 3], 3, 2));
+    assert!(!is_stranger(&[2], 0, 0), "it may be replaying its WAL");
+    assert!(!is_stranger(&[2, 3], 0, 2), "it has grown");
+    assert!(!is_stranger(&[1, 2], 1, 2), "its own learner");
+}
+
+#[test]
+fn a_mistaken_founding_stays_condemned() {
+    let mut verdict = called_by("m1 serves").unwrap();
+    for heard in ["silence", "m1 serves", "m1 was founded again"] {
+        assert!(verdict.review(&responses(heard)).is_some(), "{heard}");
+    }
+    let alone = Standing {
+        others: Vec::new(),
+        is_alone: true,
+        verdict: Some(verdict),
+        ..standing(Force::No)
+    };
+    play(alone, &["superseded"]);
 }

@@ -11,9 +11,11 @@ use crate::bootstrap::assessment::rollback_warning;
 use crate::bootstrap::default_member::check_not_default_member;
 use crate::bootstrap::repair::quarantine_of;
 use crate::bootstrap::unsynced::open_keeping_cache;
-use crate::bootstrap::{CleanStop, Config, Note, OpenError, Opened, derive_ids, is_empty, refuse};
+use crate::bootstrap::{CleanStop, Config, Note, OpenError, Opened, derive_ids, formation_of, is_empty, refuse};
+use crate::owner::Owner;
 use crate::remedy::shell_path;
 use crate::repair::Quarantine;
+use crate::succession::{Founder, LineageFiles};
 use crate::ticket::Invitation;
 
 /// The result of a start that has not failed.
@@ -27,6 +29,7 @@ pub enum Startup<T = Box<Ready>> {
 pub struct Ready {
     pub member: Opened,
     pub quarantine: Option<Quarantine>,
+    pub founder: Option<Founder>,
     /// For [`Event::Started`].
     pub invitation: Option<Invitation>,
     /// Quorate was the last to write, and has left no record of a clean stop.
@@ -87,8 +90,27 @@ pub fn start(
     config.admit_older_servers(disk).map_err(config.disk_error())?;
     Ok(Startup::Ready(Box::new(Ready {
         is_unclean: member.backend.rebuilt_checksums().is_none() && member.initial_peers.is_empty() && !had_record,
+        founder: founder(disk, &config, &member),
         invitation: config.invitation.filter(|it| it.cluster() == member.cluster_id),
         member,
         quarantine,
     })))
+}
+
+/// `None` unless these flags list only this member, and have founded its cluster. A force keeps the IDs but leaves a
+/// lineage, and a restore that keeps them leaves no birth.
+fn founder(disk: &DynDisk, config: &Config, member: &Opened) -> Option<Founder> {
+    let lists_only_itself = config.initial_cluster.iter().all(|(name, _)| *name == config.name);
+    let is_founded = formation_of(config, member.cluster_id, std::iter::once(member.member_id)).is_some()
+        && member.birth.is_some()
+        && matches!(LineageFiles::new(disk, &config.member_dir()).lineage(), Ok(None));
+    (config.awaits_peers() && lists_only_itself && is_founded).then(|| Founder {
+        owner: Owner {
+            member: member.member_id,
+            cluster: member.cluster_id,
+            birth: member.birth,
+        },
+        name: config.name.clone(),
+        peer_urls: config.peer_urls.clone(),
+    })
 }

@@ -8,7 +8,7 @@ use super::{Action, End, Entry, Level, Lifecycle, Phase, Survey, Task};
 use crate::bootstrap::OpenError;
 use crate::decide::{Decision, Inquiry, Standing};
 use crate::removal::PROBE_INTERVAL;
-use crate::succession::{Verdict, superseded_advice};
+use crate::succession::Verdict;
 
 impl Lifecycle {
     pub(super) fn inquire(&mut self, standing: Standing) -> Action {
@@ -52,7 +52,7 @@ impl Lifecycle {
     pub(super) fn await_undoing(&mut self, verdict: Verdict, is_recorded: bool, after: Duration) -> Action {
         self.enter(Phase::Superseded);
         self.claim = None;
-        self.advice = Some(superseded_advice(&self.config.member_dir()));
+        self.advice = Some(verdict.advice(&self.config.member_dir()));
         let (urls, verdict) = (verdict.urls(), Box::new(verdict));
         self.ask(Pending::Superseded { verdict, is_recorded }, Action::Survey { after, urls })
     }

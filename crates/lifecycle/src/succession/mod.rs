@@ -10,6 +10,7 @@
 //! process at an address can change while its response to a connection stays the same.
 
 mod files;
+mod founder;
 mod rivals;
 #[cfg(test)]
 mod tests;
@@ -24,9 +25,9 @@ use crate::removal::{Address, Reception, RemovalDetector};
 use crate::survey::{ExistingCluster, Status};
 
 pub use files::LineageFiles;
+pub use founder::Founder;
 pub(crate) use rivals::{Recovery, Rivals};
 pub use verdict::Verdict;
-pub(crate) use verdict::superseded_advice;
 
 /// A fellow voter's address, at which this member is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]

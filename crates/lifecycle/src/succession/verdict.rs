@@ -37,6 +37,9 @@ pub(crate) struct Record {
     successor_urls: BTreeSet<String>,
     condemned: Option<Named>,
     condemned_member: Option<u64>,
+    /// The other cluster is no successor, but the one that the condemned member has left by a mistaken founding.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_founder: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,9 +73,16 @@ impl Verdict {
             successor_urls: urls_of(&successor.members).collect(),
             condemned: Some(named(owner.cluster, owner.birth)),
             condemned_member: Some(owner.member.0),
+            is_founder: false,
         };
         let others: Vec<Member> = members.iter().filter(|it| it.id() != owner.member).cloned().collect();
         Verdict::of(record, owner, &others).expect("it names this member")
+    }
+
+    pub(super) fn on_founder(owner: Owner, caller: &Address, found: &ExistingCluster) -> Verdict {
+        let mut verdict = Verdict::new(owner, &[], caller, found);
+        verdict.record.is_founder = true;
+        verdict
     }
 
     /// `None` if the record is about other data. One that names none applies to any.
@@ -103,6 +113,9 @@ impl Verdict {
 
     /// Takes a survey of [`Verdict::urls`], and returns why the verdict stands. `None` if it has ended.
     pub fn review(&mut self, responses: &[Response]) -> Option<String> {
+        if self.record.is_founder {
+            return Some(self.cause());
+        }
         let successor = responses.iter().find_map(|response| {
             let found = response.status.cluster.as_ref()?;
             let may_be_successor = self.record.successor.is_none_or(|named| named.is(found.cluster_id, found.birth));
@@ -118,21 +131,37 @@ impl Verdict {
         }
         Some(format!("{self} was recovered without it, and nothing shows that this was undone"))
     }
+
+    /// Why the member has stopped.
+    pub fn cause(&self) -> String {
+        match self.record.is_founder {
+            true => format!("it has founded a new cluster, although it is listed in the cluster of {self}"),
+            false => "that voter was recovered from this cluster, and serves without this member".to_owned(),
+        }
+    }
+
+    /// The next steps for the member.
+    pub(crate) fn advice(&self, member_dir: &std::path::Path) -> String {
+        let lift = Name::Superseded.removal_command(member_dir);
+        if self.record.is_founder {
+            return format!(
+                "It has started without its data, and holds only the writes since then. To return to that cluster, stop \
+                 this member, move its data and WAL directories aside, mount its volume if that is missing, and start \
+                 it again; its log then gives any further step. Only to keep the new cluster: stop the other one, or \
+                 remove this member from it, and run `{lift}`"
+            );
+        }
+        format!(
+            "Its data is unchanged, and may hold writes that the recovered cluster lacks. To join that cluster, stop this \
+             member, and run the etcdutl rejoin command that the recovery has printed; or move its data and WAL \
+             directories aside, and add it again (etcdctl member add). Only if the recovery was a mistake: save a \
+             snapshot of the recovered cluster, and stop all its members. This member returns once the recovered one \
+             runs on its original data again, or when you run `{lift}`"
+        )
+    }
 }
 
-/// The next steps for a member that has stopped for a successor.
-pub(crate) fn superseded_advice(member_dir: &std::path::Path) -> String {
-    format!(
-        "Its data is unchanged, and may hold writes that the recovered cluster lacks. To join that cluster, stop this \
-         member, and run the etcdutl rejoin command that the recovery has printed; or move its data and WAL directories \
-         aside, and add it again (etcdctl member add). Only if the recovery \
-         was a mistake: save a snapshot of the recovered cluster, and stop all its members. This member returns once the \
-         recovered one runs on its original data again, or when you run `{}`",
-        Name::Superseded.removal_command(member_dir)
-    )
-}
-
-/// The voter that was recovered.
+/// The voter that was recovered, or that has called a founder.
 impl std::fmt::Display for Verdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.record.member {

@@ -61,7 +61,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let contact = opened.first_contact(unconfirmed.exists()?);
     let config = &prepared.config;
     let lineage_files = LineageFiles::new(&disk, &member_config.member_dir());
-    let succession = Succession::start(lineage_files, opened.cluster_id, opened.member_id);
+    let succession = Arc::new(Succession::start(lineage_files, opened.cluster_id, opened.member_id, ready.founder));
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let counted = std::mem::take(&mut opened.counted);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
@@ -87,6 +87,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         disk: settings.disk.clone(),
         snap_dir: settings.snap_dir.clone(),
         removal: removal.clone(),
+        succession: succession.clone(),
         inbound: Inbound::default(),
         first_contact: gate.clone(),
     };
@@ -103,7 +104,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         node,
         transport,
         removal,
-        succession: Arc::new(succession),
+        succession,
         incarnation,
         machines,
         queues,

@@ -124,9 +124,16 @@ pub(crate) fn has_leftovers(disk: &DynDisk, config: &Config) -> Result<bool, Ope
     let dir = config.member_dir();
     let names = [Name::Predecessor, Name::Superseded, Name::Quarantine, Name::Repaired];
     let side_files = names.map(|name| SideFile::new(disk, &dir, name).path);
-    let sets = [BEFORE_RECOVERY, UNDONE_RECOVERY].map(|name| config.data_dir.join(name));
-    for path in side_files.into_iter().chain([dir.join("backup.json")]).chain(sets) {
+    for path in side_files.into_iter().chain([dir.join("backup.json")]) {
         if database::exists(disk, &path)? {
+            return Ok(true);
+        }
+    }
+    if database::exists(disk, &config.data_dir)? {
+        let entries = disk.list(&config.data_dir).map_err(OpenError::disk(&config.data_dir))?;
+        // Later sets have a number.
+        let is_set = |name: &str| name.starts_with(BEFORE_RECOVERY) || name.starts_with(UNDONE_RECOVERY);
+        if entries.iter().any(|entry| is_set(&entry.name)) {
             return Ok(true);
         }
     }

@@ -19,6 +19,7 @@ use world::{DynDisk, KillTimer};
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
 use crate::peers::removal::{ReceptionReport, RemovalMonitor};
+use crate::peers::succession::Succession;
 use crate::queues::Batch;
 use crate::threads::{InlineApplier, RaftCommand};
 
@@ -28,6 +29,7 @@ pub(crate) struct MemberHost {
     pub disk: DynDisk,
     pub snap_dir: PathBuf,
     pub removal: Arc<RemovalMonitor>,
+    pub succession: Arc<Succession>,
     pub(crate) inbound: Inbound,
     pub(crate) first_contact: Arc<Gate>,
 }
@@ -85,6 +87,10 @@ impl Host for MemberHost {
     fn is_removed(&self, id: MemberId) -> bool {
         // etcd exits on one such claim.
         self.node.cluster.is_removed(id) && !self.node.cluster.is_shadow()
+    }
+
+    fn is_stranger(&self, id: MemberId, peer_urls: &str) -> bool {
+        self.succession.note_stranger(&self.node.local, id, peer_urls)
     }
 
     fn report_unreachable(&self, id: MemberId) {
