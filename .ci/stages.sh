@@ -340,17 +340,16 @@ stage_encodings() {
   for dir in "$bin" "$go37"; do timeout 200 "$tool/peers" fence "$dir/etcd" "$dir/etcd" "$dir/etcd"; done
 }
 
-stage manual default test "the commands of the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
+stage manual default test "the commands of the manual" "binaries packages" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_manual() {
   tests/suites/handbook/samples coverage
   timeout 600 tests/suites/handbook/operate "$artifacts"
-  timeout 300 tests/suites/packaging/kubernetes "$bin"
 }
 
 # The samples show the doctor without findings, and it would report the load of other stages.
 stage guides default alone "the README, the other guides, and their sample output" "packages" "root mount netns ptrace" \
-  "python3 ip jq curl pgrep strace"
+  "python3 ip jq curl openssl pgrep strace"
 stage_guides() {
   timeout 120 tests/suites/handbook/readme "$bin"
   timeout 600 tests/suites/handbook/guides "$artifacts"

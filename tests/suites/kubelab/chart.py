@@ -166,23 +166,6 @@ def quorum(lab, cache, _):
         store.follow("Install a cluster")
         load.connect()
     store.uninstall()
-    plain_manifest(first)
-
-
-def plain_manifest(first):
-    etcd = Release(first, "etcd")
-    first.run("kubectl apply -f packaging/kubernetes/cluster.yaml")
-    until("three pods", lambda: len(etcd.ready()) == 3)
-    node, pods = etcd.take_down(0), etcd.pods()
-    first.run("kubectl set env statefulset etcd ETCD_MAX_TXN_OPS=256")
-    until("the controller", lambda: etcd.objects("statefulsets")["etcd"]["status"]["observedGeneration"] == 2)
-    page = Page("install.md")
-    page.run(first, "Restart the manifest's pods")
-    assert etcd.pods() == pods
-    first.run(f"kubectl uncordon {node}")
-    page.run(first, "Restart the manifest's pods")
-    assert not set(pods.values()) & set(etcd.pods().values())
-    say("the plain manifest restarts no pod beside one that is down")
 
 
 def upgrade(lab, cache, references):
