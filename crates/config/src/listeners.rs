@@ -82,6 +82,7 @@ fn check_peers(config: &Config) -> Result<PeerTls, StartupError> {
                 url.address()
             ));
         } else if server.is_none() {
+            check_authority(&settings, "peer-")?;
             server = Some(Arc::new(ServerTls::for_peers(settings.clone()).map_err(failed)?));
         }
     }
@@ -90,6 +91,17 @@ fn check_peers(config: &Config) -> Result<PeerTls, StartupError> {
         ClientTls::new(settings.clone(), trust).map_err(failed)?;
     }
     Ok((server, (settings, trust)))
+}
+
+/// Without a CA file, the system's CAs verify callers, and those sign for anybody.
+fn check_authority(tls: &TlsSettings, port: &str) -> Result<(), StartupError> {
+    let has_names = !tls.allowed_common_names.is_empty() || !tls.allowed_hostnames.is_empty();
+    if tls.client_cert_auth && tls.trusted_ca_file.is_empty() && !has_names {
+        return start_error(format!(
+            "--{port}client-cert-auth would admit any certificate of a public CA: set --{port}trusted-ca-file"
+        ));
+    }
+    Ok(())
 }
 
 fn warn_plaintext_peer_url(url: &Url, tls: &TlsSettings) {
@@ -160,6 +172,7 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError
     if secure.is_none() && !config.listen_metrics_urls.iter().any(Url::is_secure) {
         return Ok(None);
     }
+    check_authority(&client_tls, "")?;
     match ServerTls::new(client_tls) {
         Ok(tls) => Ok(Some(Arc::new(tls))),
         Err(error) => Err(Refusal::Listener(error.to_string()).into()),

@@ -31,8 +31,38 @@ Without access to the cluster, `lookup` finds nothing, and .Facts.canRead is fal
 {{- /* The two Secrets of rbac.yaml differ in their type, which cannot change. */}}
 {{- $_ = set $facts "tokenSecret" (print $facts.fullname ($facts.canRead | ternary "-token-key" "-token-seed")) }}
 {{- end }}
+{{- include "quorate.findKeys" . }}
 {{- include "quorate.findChange" . }}
 {{- end }}
+{{- end }}
+
+{{/* Draws the keys that are missing. Their digests let the hook of a rollback tell that it would bring back a replaced key. */}}
+{{- define "quorate.findKeys" }}
+{{- $facts := .Facts }}
+{{- $keys := dict }}
+{{- $_ := set $facts "newAuthorities" dict }}
+{{- range eq .Values.tls.provider "generated" | ternary (include "quorate.authorities" . | fromJsonArray) list }}
+{{- $name := printf "%s-%s" $facts.fullname . }}
+{{- with lookup "v1" "Secret" $.Release.Namespace $name }}
+{{- $_ := set $keys $name (get .data "tls.key") }}
+{{- else }}
+{{- $ca := genCA $name 3650 }}
+{{- $_ := set $facts.newAuthorities $name $ca }}
+{{- $_ = set $keys $name (b64enc $ca.Key) }}
+{{- end }}
+{{- end }}
+{{- if and $facts.tokenSecret $facts.canRead }}
+{{- /* With an earlier cluster's key, that cluster's tokens would be valid here, whatever the passwords are. */}}
+{{- $current := and $facts.isNewCluster (empty $facts.pods) | ternary dict (lookup "v1" "Secret" .Release.Namespace $facts.tokenSecret) }}
+{{- $_ = set $facts "isTokenKeyNew" (empty $current) }}
+{{- $_ = set $facts "tokenKey" (dig "data" "token" (randAlphaNum 64 | b64enc) $current) }}
+{{- $_ = set $keys $facts.tokenSecret $facts.tokenKey }}
+{{- end }}
+{{- $digests := list }}
+{{- range $name, $key := $facts.canRead | ternary $keys dict }}
+{{- $digests = append $digests (printf "%s=%s" $name (sha256sum $key | trunc 16)) }}
+{{- end }}
+{{- $_ = set $facts "keyDigests" (join "," $digests) }}
 {{- end }}
 
 {{/* What an upgrade does to the running pods. One that failed halfway can have changed the ConfigMap, but not the StatefulSet. */}}

@@ -17,7 +17,7 @@
 {{- fail (printf "the Secret %s is missing, and a new CA would reject the certificates that are in use. To replace the CA with an outage, set safety.force=true once. To put it back, take DEPLOYED from the revision with that status in helm history, and run: helm get manifest %s -n %s --revision DEPLOYED | awk -v 'RS=\\n---\\n' '/\\n  name: %[1]s\\n/' | kubectl apply --server-side --field-manager=helm -n %[3]s -f -" $name $.Release.Name $.Release.Namespace) }}
 {{- end }}
 {{- end }}
-{{- $ca = genCA $name $authorityDays }}
+{{- $ca = get $.Facts.newAuthorities $name }}
 {{- else }}
 {{- /* The chart of 0.2.0 wrote no annotation. */}}
 {{- $created := toDate "2006-01-02T15:04:05Z07:00" $old.metadata.creationTimestamp | unixEpoch }}

@@ -84,6 +84,7 @@ spec:
             {{- end }}
             {{- if not $isUpgrade }}
             - --rollback
+            - --keys={{ .Facts.keyDigests }}
             {{- end }}
             {{- if and $isSync (eq .Values.tls.provider "generated") $certificates }}
             - --replaces-ca

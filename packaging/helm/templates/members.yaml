@@ -23,6 +23,7 @@ data:
   rbac: {{ quote .Values.rbac.enabled }}
   clients.json: {{ .Facts.byCertificate | ternary .Values.clients list | toJson | quote }}
   peers: {{ quote .Facts.peers }}
+  keys: {{ quote .Facts.keyDigests }}
   template: {{ quote $hash }}
 {{- if and .Values.pdb.enabled (gt (int .Values.replicas) 1) }}
 ---

@@ -52,15 +52,13 @@ metadata:
   {{- $metadata | nindent 2 }}
   # Otherwise a rollback to a revision without it would keep the remaining pods from starting.
   annotations: {helm.sh/resource-policy: keep}
-{{- /* With an earlier cluster's key, that cluster's tokens would be valid here, whatever the passwords are. */}}
-{{- $current := and $.Facts.isNewCluster (empty $.Facts.pods) | ternary dict (lookup "v1" "Secret" $.Release.Namespace .) }}
-{{- if and (not $current) $.Facts.pods (toJson $.Facts.set | contains (quote .)) (not $.Values.safety.force) }}
+{{- if and $.Facts.isTokenKeyNew $.Facts.pods (toJson $.Facts.set | contains (quote .)) (not $.Values.safety.force) }}
 {{- /* The advised force would also replace a missing CA, so that refusal comes first. */}}
 {{- $_ := include (print $.Template.BasePath "/generated-certificates.yaml") $ }}
-{{- fail (printf "the Secret %s is missing, and pods with a new key would reject the others' tokens. To draw a new key, upgrade with your current values and --set safety.force=true. Then upgrade with --set safety.force=false, and change podAnnotations so that all pods restart. A rollback to an earlier revision brings back the old key" .) }}
+{{- fail (printf "the Secret %s is missing, and pods with a new key would reject the others' tokens. To draw a new key, upgrade with your current values and --set safety.force=true. Then upgrade with --set safety.force=false, and change podAnnotations so that all pods restart" .) }}
 {{- end }}
 data:
-  token: {{ dig "data" "token" (randAlphaNum 64 | b64enc) $current }}
+  token: {{ $.Facts.tokenKey }}
 {{- else }}
 # A template would draw another key at each sync. Kubernetes fills this Secret once, for an account without permissions.
 type: kubernetes.io/service-account-token

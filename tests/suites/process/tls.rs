@@ -205,6 +205,14 @@ async fn a_valid_crl_closes_the_connections_that_it_lists_and_no_others() {
     assert!(put(&bob).await.is_ok());
 }
 
+#[test]
+fn certificates_are_not_checked_against_the_public_cas_alone() {
+    let (dir, ca) = (tempfile::tempdir().unwrap(), test_ca());
+    let mut member = https_spec(dir.path(), &ca).with(&["--client-cert-auth"]).spawn();
+    assert!(!member.wait_for_exit(testkit::wait::WAIT_TIMEOUT).success());
+    assert!(member.log_text().contains("set --trusted-ca-file"), "{}", member.log_text());
+}
+
 /// Without a CA, `--client-cert-auth` has no effect, as in etcd.
 #[tokio::test]
 async fn auto_tls_serves_a_self_signed_certificate() {

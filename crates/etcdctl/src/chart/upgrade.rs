@@ -194,6 +194,13 @@ async fn run(mut context: Context, change: Change) -> Result<(), Exit> {
         Some(peers) if flags.given("peers") => peers,
         _ => return Err(Exit::new(ERROR, OLD_CHART)),
     };
+    if let Some(secret) = replaced_key(&recorded("keys")?.unwrap_or_default(), flags.text("keys")) {
+        let text = format!(
+            "the key in the Secret {secret} was replaced after that revision, and the rollback would bring the old one \
+             back. Upgrade with that revision's values instead, which helm get values --revision prints"
+        );
+        return Err(Exit::new(ERROR, text));
+    }
     let unrecorded = peer_urls(flags.text("running-cluster")).into_iter().skip(running.peer_urls.len());
     running.peer_urls.extend(unrecorded);
     let mut steps = plan(&running, &target).map_err(|reason| Exit::new(ERROR, reason))?;
@@ -369,6 +376,16 @@ fn check_releases(evidence: &Evidence) -> Result<(), Exit> {
     Ok(())
 }
 
+/// The Secret for which two lists of `NAME=DIGEST` differ.
+fn replaced_key<'k>(running: &str, target: &'k str) -> Option<&'k str> {
+    let differs = |(name, digest): &(&str, &str)| {
+        let mut current = running.split(',').filter_map(|key| key.split_once('='));
+        current.any(|(other, value)| other == *name && value != *digest)
+    };
+    let mut keys = target.split(',').filter_map(|key| key.split_once('='));
+    keys.find(differs).map(|(name, _)| name)
+}
+
 fn peer_urls(initial_cluster: &str) -> Vec<String> {
     let members = initial_cluster.split(',').filter_map(|member| member.split_once('='));
     members.map(|(_, url)| url.to_owned()).collect()
@@ -445,6 +462,14 @@ mod tests {
         let mut rebuilt = release(3, "a");
         rebuilt.claim_name = "second".to_owned();
         assert!(plan(&rebuilt, &release(3, "a")).is_err_and(|reason| reason.ends_with("claimName=second")));
+    }
+
+    #[test]
+    fn a_rollback_brings_back_no_replaced_key() {
+        assert_eq!(replaced_key("ca=1,token=3", "ca=1,token=2"), Some("token"));
+        for (running, target) in [("ca=1,token=2", "ca=1"), ("ca=1", "ca=1,token=2"), ("", "ca=1"), ("ca=1", "")] {
+            assert_eq!(replaced_key(running, target), None, "{running} to {target}");
+        }
     }
 
     #[test]

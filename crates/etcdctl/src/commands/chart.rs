@@ -19,6 +19,7 @@ pub(crate) const CHART: Command<Run> = Command {
                 text("claim-name", "first part of the names of the members' claims"),
                 switch("ephemeral", "the members have no volumes"),
                 switch("force", "skip the checks that safety.force overrides"),
+                text("keys", "NAME=DIGEST of each Secret with a key that a rollback brings"),
                 switch("no-login", "root has neither a password nor a certificate after the change"),
                 text("peers", "the source of the peers' certificate after the change"),
                 text("running-peers", "ignored; the chart of 0.4.0 passes it, and may run this image"),

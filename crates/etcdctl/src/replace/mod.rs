@@ -121,11 +121,11 @@ impl Replacement {
         if let Some(old) = shares_address
             && self.is_running(old).await?
         {
-            print_line(&format!(
-                "{} runs at that address: nothing is left to do. (If it is the one to be replaced, stop it first.)",
+            return Err(refuse(format!(
+                "{} runs at that address, so nothing was changed. If it is the one to replace, stop it first. If you \
+                 are repeating this command, the replacement is complete",
                 display_name(old)
-            ));
-            return Ok(());
+            )));
         }
         if let Some(voter) = new.filter(|new| !new.is_learner)
             && !self.is_running(voter).await?

@@ -4,6 +4,7 @@
 //! Callers own the sockets. A listener handshakes with [`ServerTls::config`], then calls [`ServerTls::admit`]. Outgoing
 //! connections use [`ClientTls::config`].
 
+mod authorities;
 pub(crate) mod auto;
 mod certificates;
 mod holders;
@@ -21,10 +22,11 @@ pub use outbound::{ClientTls, Trust};
 pub use reasons::failure_reason;
 pub(crate) use sni::HelloFilter;
 
+use authorities::{Stamps, load_cas, reload_cas, stamps};
 use certificates::ReloadingCertificate;
 use compat::errno;
 use compat::strconv::quote;
-use dial::{Authorities, CertVerifier, FileError, FileStamp};
+use dial::{Authorities, CertVerifier, FileError};
 use names::AllowedNames;
 use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -91,6 +93,14 @@ impl TlsSettings {
             min_version: self.min_version,
             max_version: self.max_version,
             ..TlsSettings::default()
+        }
+    }
+
+    /// The certificate and the key for outgoing connections.
+    fn outgoing_pair(&self) -> (&str, &str) {
+        match self.client_cert_file.is_empty() {
+            true => (&self.cert_file, &self.key_file),
+            false => (&self.client_cert_file, &self.client_key_file),
         }
     }
 
@@ -171,9 +181,9 @@ pub struct ServerTls {
     holders: holders::Holders,
 }
 
-/// The configurations for new connections, and the version of the CA file that was last examined.
+/// The configurations for new connections, and the versions of the files that were last examined.
 struct Current {
-    ca_stamp: Option<FileStamp>,
+    stamps: Stamps,
     config: Configs,
 }
 
@@ -197,7 +207,7 @@ impl ServerTls {
     fn of(settings: TlsSettings, side: Side) -> Result<ServerTls, TlsError> {
         check_files(&settings)?;
         let certificate = Arc::new(ReloadingCertificate::new(&settings.cert_file, &settings.key_file)?);
-        let ca_stamp = FileStamp::of(&settings.trusted_ca_file);
+        let stamps = stamps(&settings, side);
         let trusted = load_cas(&settings)?;
         if trusted.is_empty() {
             let file = field("trusted-ca-file", &settings.trusted_ca_file);
@@ -211,7 +221,7 @@ impl ServerTls {
             settings,
             side,
             certificate,
-            current: Mutex::new(Current { ca_stamp, config }),
+            current: Mutex::new(Current { stamps, config }),
             holders: holders::Holders::default(),
         })
     }
@@ -229,10 +239,10 @@ impl ServerTls {
 
     fn configs(&self) -> Configs {
         let mut current = self.current.lock();
-        let ca_stamp = FileStamp::of(&self.settings.trusted_ca_file);
-        if current.ca_stamp != ca_stamp {
-            current.ca_stamp = ca_stamp;
-            match reload_cas(&self.settings)
+        let stamps = stamps(&self.settings, self.side);
+        if current.stamps != stamps {
+            current.stamps = stamps;
+            match reload_cas(&self.settings, self.side)
                 .and_then(|trusted| server_config(&self.settings, self.side, &self.certificate, trusted))
             {
                 Ok(config) => current.config = config,
@@ -258,19 +268,6 @@ impl ServerTls {
             identity::check_revoked(&read_revoked(&self.settings.crl_file)?, certificates.unwrap_or_default())?;
         }
         ClientIdentity::of(first).map(Some)
-    }
-}
-
-fn load_cas(settings: &TlsSettings) -> Result<Authorities, TlsError> {
-    Ok(Authorities::read(&settings.trusted_ca_file)?)
-}
-
-/// Loads a CA file that has changed. An empty one is an error, because it may be in the middle of being rewritten.
-fn reload_cas(settings: &TlsSettings) -> Result<Authorities, TlsError> {
-    let cas = load_cas(settings)?;
-    match cas.is_empty() {
-        true => Err(TlsError::File("it holds no certificate".to_owned())),
-        false => Ok(cas),
     }
 }
 

@@ -1,9 +1,10 @@
 //! TLS for connections to other members: the certificate to present, and the CAs to trust.
 
+use super::authorities::{Stamps, load_cas, reload_cas, stamps};
 use super::certificates::ReloadingCertificate;
 use super::names::AllowedNames;
-use super::{TlsError, TlsSettings, provider, versions, warn_ca_reload_failed};
-use dial::{Authorities, CertVerifier, FileStamp, InsecureServerVerifier};
+use super::{Side, TlsError, TlsSettings, provider, versions, warn_ca_reload_failed};
+use dial::{Authorities, CertVerifier, InsecureServerVerifier};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
@@ -27,7 +28,7 @@ pub enum Trust {
 }
 
 struct Current {
-    ca_stamp: Option<FileStamp>,
+    stamps: Stamps,
     config: Arc<ClientConfig>,
 }
 
@@ -37,24 +38,20 @@ impl ClientTls {
     /// # Errors
     /// A file is unusable, or the settings are invalid.
     pub fn new(settings: TlsSettings, trust: Trust) -> Result<ClientTls, TlsError> {
-        let (cert, key) = if settings.client_cert_file.is_empty() {
-            (&settings.cert_file, &settings.key_file)
-        } else {
-            (&settings.client_cert_file, &settings.client_key_file)
-        };
+        let (cert, key) = settings.outgoing_pair();
         let certificate = if settings.is_empty() {
             None
         } else {
             super::check_files(&settings)?;
             Some(Arc::new(ReloadingCertificate::new(cert, key)?))
         };
-        let ca_stamp = FileStamp::of(&settings.trusted_ca_file);
-        let config = Arc::new(client_config(&settings, trust, certificate.as_ref(), super::load_cas(&settings)?)?);
+        let stamps = stamps(&settings, Side::Peers);
+        let config = Arc::new(client_config(&settings, trust, certificate.as_ref(), load_cas(&settings)?)?);
         Ok(ClientTls {
             settings,
             trust,
             certificate,
-            current: Mutex::new(Current { ca_stamp, config }),
+            current: Mutex::new(Current { stamps, config }),
         })
     }
 
@@ -62,10 +59,10 @@ impl ClientTls {
     /// is unusable.
     pub(crate) fn config(&self) -> Arc<ClientConfig> {
         let mut current = self.current.lock();
-        let ca_stamp = FileStamp::of(&self.settings.trusted_ca_file);
-        if current.ca_stamp != ca_stamp {
-            current.ca_stamp = ca_stamp;
-            match super::reload_cas(&self.settings)
+        let stamps = stamps(&self.settings, Side::Peers);
+        if current.stamps != stamps {
+            current.stamps = stamps;
+            match reload_cas(&self.settings, Side::Peers)
                 .and_then(|trusted| client_config(&self.settings, self.trust, self.certificate.as_ref(), trusted))
             {
                 Ok(config) => current.config = Arc::new(config),

@@ -185,6 +185,20 @@ fn changed_files_are_reloaded() {
 }
 
 #[test]
+fn a_staged_ca_file_applies_only_with_the_members_new_certificate() {
+    let (first, second) = (authority(), authority());
+    let server = ServerTls::for_peers(settings(&first)).unwrap();
+    let client = ClientTls::new(settings(&first), Trust::Authorities).unwrap();
+    for names in [&["ca.pem"][..], &["server.pem", "server.key", "client.pem", "client.key"]] {
+        for name in names {
+            std::fs::copy(second.path(name), first.path(name)).unwrap();
+        }
+        let (accepted, dialled) = handshake(&server, &client, "localhost");
+        assert!(accepted.is_ok() && dialled.is_ok(), "after {names:?}");
+    }
+}
+
+#[test]
 fn auto_tls_certificates_need_verification_disabled() {
     let directory = tempfile::tempdir().unwrap();
     let (cert_file, key_file) = auto::auto_certificate(directory.path(), &["10.1.2.3".to_owned()], 1).unwrap();

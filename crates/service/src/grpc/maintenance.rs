@@ -138,8 +138,8 @@ pub(crate) async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> 
 /// Snapshot messages per task on the read pool. Scheduling a task costs more than reading one message.
 const CHUNKS_PER_TASK: usize = 2;
 
-const EARLY_COMMIT_WARNING: &str = "this snapshot may lack acknowledged writes, because it was taken without a quorum \
-    and EarlyCommit is on; to keep them, recover from the data directories with etcdutl recover";
+const STALE_WARNING: &str = "this snapshot may lack acknowledged writes, because no quorum has confirmed that this \
+    member is current. Save one from a working member; without a quorum, etcdutl recover keeps more";
 
 /// Handles Snapshot: streams the database file, then its SHA-256. Chunks are read as the client accepts them, so a slow
 /// client holds no thread, and one slice of the file. Its read view does keep pages from being reused.
@@ -150,10 +150,10 @@ pub(crate) async fn snapshot(
     responses: Responses,
 ) -> Result<(), Status> {
     let _: pb::SnapshotRequest = decode(requests.single().await?)?;
-    // With early commits, a follower may have acknowledged writes that even the leader has yet to commit.
-    let may_lack_writes = node.commits_early && !node.leases.catch_up().await;
+    // A snapshot must also work without a quorum, because it may be the only way to save the data.
+    let may_lack_writes = !node.leases.catch_up().await;
     if may_lack_writes {
-        log::warn(EARLY_COMMIT_WARNING, &[]);
+        log::warn(STALE_WARNING, &[]);
     }
     node.commits.commit().await?;
     let started = Instant::now();
@@ -236,7 +236,7 @@ impl SnapshotReader {
             version: self.version.clone(),
         };
         if self.is_done && self.may_lack_writes {
-            let text = EARLY_COMMIT_WARNING.to_owned();
+            let text = STALE_WARNING.to_owned();
             let parts = [response.encode_to_vec(), api::SnapshotWarning { text }.encode_to_vec()];
             return Ok(Some(Encoded::from(parts.concat())));
         }

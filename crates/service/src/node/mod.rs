@@ -88,8 +88,6 @@ pub(crate) struct Node {
     pub audit: Option<Arc<Audit>>,
     /// Only with `--enable-distributed-tracing`.
     pub tracer: OnceLock<Tracer>,
-    /// The feature gate `EarlyCommit`.
-    pub commits_early: bool,
     /// Dropped last, for the sake of its pools.
     pub local: Arc<Local>,
 }
@@ -203,7 +201,6 @@ impl Node {
             peers,
             audit,
             tracer: OnceLock::new(),
-            commits_early: config.feature_gates.is_enabled(Feature::EarlyCommit),
             local,
         }
     }

@@ -84,7 +84,9 @@ fn replaces_a_member() {
     // Does the second step by hand, as if the command had been interrupted after it.
     run(&old, &["member", "promote", learner.split(',').next().unwrap()]);
     assert!(run(&old, &replace_arguments).starts_with("Removed default ("));
-    assert!(run(&new, &replace_arguments).contains("nothing is left to do"));
+    let repeated = begin(&new, &replace_arguments).wait_with_output().unwrap();
+    assert!(!repeated.status.success(), "a running member is not replaced");
+    assert!(String::from_utf8_lossy(&repeated.stderr).contains("so nothing was changed"));
     assert_eq!(run(&new, &["member", "list"]).lines().count(), 1);
 }
 

@@ -55,20 +55,23 @@ fn a_snapshot_replaces_only_a_regular_file() {
 }
 
 #[test]
-fn warns_of_a_snapshot_without_a_quorum_only_with_early_commits() {
-    for flags in [&[][..], &[("feature-gates", "EarlyCommit=true")]] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut cluster = testkit::cluster::Cluster::start_with(dir.path(), None, flags);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(cluster.put(0, "key", "value"));
-        [1, 2].into_iter().for_each(|index| cluster.kill(index));
-        let file = dir.path().join("snapshot.db");
+fn a_snapshot_warns_only_without_a_quorum() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = testkit::cluster::Cluster::start(dir.path(), None);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(cluster.put(0, "key", "value"));
+    let file = dir.path().join("snapshot.db");
+    let warns = |cluster: &testkit::cluster::Cluster| {
         let saving = begin(cluster.members[0].as_ref().unwrap(), &["snapshot", "save", file.to_str().unwrap()]);
         let saved = saving.wait_with_output().unwrap();
         let errors = String::from_utf8_lossy(&saved.stderr);
         assert!(saved.status.success(), "{errors}");
-        assert_eq!(errors.contains("may lack acknowledged writes"), !flags.is_empty(), "{errors}");
-    }
+        errors.contains("may lack acknowledged writes")
+    };
+    // On a busy machine, the confirmation can come too late.
+    assert!((0..10).any(|_| !warns(&cluster)));
+    [1, 2].into_iter().for_each(|index| cluster.kill(index));
+    assert!(warns(&cluster));
 }
 
 #[test]
