@@ -292,7 +292,14 @@ fn promotion_keeps_quorum() {
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
 #[test]
 fn unrevoked_expired_lease_is_not_reported_as_not_found() {
-    holds_on_path(1344, &Settings::default(), "a renewal of an expired lease timed out");
+    // The leader must stay for longer than a request's timeout.
+    let ends_of_terms =
+        "operations transfer leave kill kill-in-call power-cut power-cut-in-call failing-disk full-disk";
+    let settings = Settings {
+        without: ends_of_terms.split(' ').chain(["watchers", "auth", "idle", "sparse"]).collect(),
+        ..of_members(3)
+    };
+    holds_on_path(137, &settings, "a renewal of an expired lease timed out");
 }
 
 #[test]
