@@ -339,6 +339,47 @@ async fn only_a_snapshot_from_before_a_force_is_added_to_its_wal() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_restore_on_a_host_that_has_founded_a_cluster_alone_stops_no_working_majority() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    let restore = hosts.save();
+    hosts.stop(1..3);
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    let alone = format!("--initial-cluster=m0=http://127.0.0.1:{}", hosts.cluster.specs[0].peer_port);
+    hosts.cluster.add_flags(0, &[&alone]);
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "founded").await;
+    hosts.cluster.members[0].take().unwrap().terminate();
+    (1..3).for_each(|index| hosts.cluster.restart(index));
+    hosts.cluster.put(1, "key", "later").await;
+
+    assert!(hosts.run(0, &restore).unwrap().contains("etcdutl rejoin"));
+    assert!(!hosts.cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert_eq!(hosts.value(2).await, "later");
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_second_restore_on_a_superseded_host_repeats_no_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    let restore = hosts.save();
+    hosts.stop(1..3);
+    hosts.run(0, &restore).unwrap();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "first").await;
+    let issued = hosts.revision(0).await;
+    hosts.cluster.restart(2);
+    wait_for_line(&hosts.cluster, 2, "this member is superseded").await;
+    hosts.stop([0, 2]);
+    hosts.run(2, &restore).unwrap();
+    hosts.cluster.restart(2);
+    assert_eq!(hosts.value(2).await, "old");
+    assert!(hosts.revision(2).await > issued);
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_rehearsal_on_other_hosts_leaves_production_alone() {
     let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut production = Hosts::start(dir.path(), 2, &[]).await;

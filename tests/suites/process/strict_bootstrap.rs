@@ -170,10 +170,24 @@ async fn an_emptied_founder_stops_when_its_cluster_returns() {
     erase(&mut cluster, 0);
     cluster.restart(0);
     assert_eq!(cluster.get(0, "key", false).await, None);
+    cluster.kill(0);
+    cluster.restart(0);
 
     (1..3).for_each(|index| cluster.restart(index));
     wait_for_line(&cluster, 0, "move its data and WAL directories aside").await;
     assert_eq!(cluster.get(1, "key", false).await.as_deref(), Some("value"));
+    cluster.members[0].take().unwrap().terminate();
+    let mut recover = std::process::Command::new(testkit::member::etcd_binary().with_file_name("etcdutl"));
+    let refusal = recover
+        .args(["recover", "--data-dir"])
+        .arg(&cluster.specs[0].data)
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&refusal.stderr).contains("beside one that lists it"),
+        "{refusal:?}"
+    );
+    cluster.restart(0);
     erase(&mut cluster, 0);
     cluster.restart(0);
     wait_for_line(&cluster, 0, "etcdctl member replace m0").await;

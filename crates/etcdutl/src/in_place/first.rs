@@ -76,11 +76,15 @@ pub(crate) fn recover(
     let stored = databases
         .chain([config.db_path()])
         .filter_map(|path| restore::revision_of(disk, &path));
+    let highest = stored.chain(records.iter().map(|record| record.revision)).max().unwrap_or(0);
+    // The recovery that has superseded this member has issued revisions that no file here shows.
+    let is_superseded = found.as_ref().is_ok_and(|found| found.overview.is_superseded);
+    let unseen = if is_superseded { lifecycle::REVISION_BUMP } else { 0 };
     let in_place = InPlace {
         name: config.name.clone(),
         peer_urls: config.peer_urls.clone(),
         output: config.recovery_dir(),
-        seen_revision: stored.chain(records.iter().map(|record| record.revision)).max().unwrap_or(0),
+        seen_revision: highest.saturating_add_unsigned(unseen),
         words: sources.words(),
     };
     let request = Recover {
@@ -209,11 +213,16 @@ impl Host<'_> {
         let is_behind = found.is_some_and(|found| source.point.compare(found) == Comparison::Newer);
         let is_deliberate = (is_behind && matches!(data, Data::Snapshot { .. })) || until != Until::Newest;
         let revision = source.point.revision;
+        // This host may have lost its data, and founded a cluster alone.
+        let mut voters = replaced.iter().map(|(_, state, own)| other_voters(state, own));
+        let others = voters.find(|voters| !voters.is_empty());
         Ok(Staged {
             report: format!("Possible data loss: every write after revision {revision} of the old cluster.\n"),
-            others: replaced
-                .first()
-                .map_or_else(|| self.listed(), |(_, state, own)| other_voters(state, own)),
+            others: if replaced.is_empty() {
+                self.listed()
+            } else {
+                others.unwrap_or_default()
+            },
             point: (!is_deliberate).then_some(source.point),
         })
     }

@@ -105,8 +105,12 @@ fn describe(found: &Assessment) -> String {
         return "a restore that has never had a leader, so giving it up loses no write since its snapshot".to_owned();
     }
     let revision = found.database.as_ref().map_or(0, |base| base.revision);
+    let alone = match found.overview.members.members.len() {
+        1 => ", in a cluster of only this member, which it may have founded after it lost its data",
+        _ => "",
+    };
     format!(
-        "at least revision {revision}, and Raft index {}",
+        "at least revision {revision}, and Raft index {}{alone}",
         log.last.index.max(found.overview.committed)
     )
 }

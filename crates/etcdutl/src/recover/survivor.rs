@@ -69,6 +69,12 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
         );
         return Err(Failure::new(text));
     }
+    if let Some(owner) = Owner::of_wal(disk, &config.wal_dir())
+        && let Ok(Some(advice)) = LineageFiles::new(disk, &config.member_dir()).mistaken_founding(owner)
+    {
+        let text = format!("the member of {} has founded a cluster beside one that lists it", dir.display());
+        return Err(Failure::new(text).advise(advice));
+    }
     Assessment::read(disk, &config).map_err(failure)
 }
 

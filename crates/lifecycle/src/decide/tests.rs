@@ -104,6 +104,8 @@ fn response(words: &str) -> Response {
         "has no leader" => running(OLD, 1, &[1, 2, 3], false),
         "serves a restore" => running(ClusterId(200), 200, &[1, 2, 3], true),
         "serves a stranger" => running(ClusterId(300), 300, &[11, 13], true),
+        "has added it again" => running(OLD, 1, &[1, 12, 3], true),
+        "has added it by mistake" => running(ClusterId(300), 300, &[11, 12, 13], true),
         "was founded again" => running(OLD, 9, &[1, 2, 3], true),
         "was forced" => forced(&[1], false),
         "serves alone" => forced(&[1], true),
@@ -332,7 +334,7 @@ fn founder() -> Founder {
 }
 
 fn called_by(heard: &str) -> Option<Verdict> {
-    founder().judge(&(MemberId(1), "m1".to_owned()), &response(heard).status)
+    founder().judge(&(MemberId(1), "m1".to_owned()), &response(heard).status, OWNER.member)
 }
 
 #[test]
@@ -340,6 +342,8 @@ fn a_founder_stops_only_for_a_working_cluster_that_lists_it() {
     for (heard, stops) in [
         ("m1 serves", true),
         ("m1 serves a restore", true),
+        ("m1 has added it again", true),
+        ("m1 has added it by mistake", false),
         ("m1 has no leader", false),
         ("m1 serves a stranger", false),
         ("m1 serves alone", false),
@@ -347,11 +351,13 @@ fn a_founder_stops_only_for_a_working_cluster_that_lists_it() {
     ] {
         assert_eq!(called_by(heard).is_some(), stops, "{heard}");
     }
+    let while_replaying = founder().judge(&(MemberId(1), "m1".to_owned()), &response("m1 serves").status, MemberId(0));
+    assert_eq!(while_replaying, None);
 }
 
 #[test]
-fn a_founder_knows_a_stranger_only_while_it_leads_alone() {
-    let is_stranger = |ids: &[u64], learner: u64, leader| {
+fn a_founder_knows_a_stranger_only_while_it_is_the_only_voter() {
+    let is_stranger = |ids: &[u64], learner: u64| {
         let listed = members(ids).into_iter().map(|it| {
             let is_learner = it.id == learner;
             (it.id, Member { is_learner, ..it })
@@ -360,12 +366,11 @@ fn a_founder_knows_a_stranger_only_while_it_leads_alone() {
             members: listed.collect(),
             ..State::default()
         };
-        founder().is_stranger(MemberId(1), &state, MemberId(leader))
+        founder().is_stranger(MemberId(1), &state)
     };
-    assert!(is_stranger(&[2], 0, 2) && is_stranger(&[2, 3], 3, 2));
-    assert!(!is_stranger(&[2], 0, 0), "it may be replaying its WAL");
-    assert!(!is_stranger(&[2, 3], 0, 2), "it has grown");
-    assert!(!is_stranger(&[1, 2], 1, 2), "its own learner");
+    assert!(is_stranger(&[2], 0) && is_stranger(&[2, 3], 3));
+    assert!(!is_stranger(&[2, 3], 0), "it has grown");
+    assert!(!is_stranger(&[1, 2], 1), "its own learner");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::bootstrap::assessment::rollback_warning;
 use crate::bootstrap::default_member::check_not_default_member;
 use crate::bootstrap::repair::quarantine_of;
 use crate::bootstrap::unsynced::open_keeping_cache;
-use crate::bootstrap::{CleanStop, Config, Note, OpenError, Opened, derive_ids, formation_of, is_empty, refuse};
+use crate::bootstrap::{CleanStop, Config, Note, OpenError, Opened, derive_ids, is_empty, refuse};
 use crate::owner::Owner;
 use crate::remedy::shell_path;
 use crate::repair::Quarantine;
@@ -97,14 +97,13 @@ pub fn start(
     })))
 }
 
-/// `None` unless these flags list only this member, and have founded its cluster. A force keeps the IDs but leaves a
-/// lineage, and a restore that keeps them leaves no birth.
+/// `None` unless this member has founded its cluster alone, which gives a cluster ID that derives from its own. A force
+/// keeps the IDs but leaves a lineage, and a restore that keeps them leaves no birth.
 fn founder(disk: &DynDisk, config: &Config, member: &Opened) -> Option<Founder> {
-    let lists_only_itself = config.initial_cluster.iter().all(|(name, _)| *name == config.name);
-    let is_founded = formation_of(config, member.cluster_id, std::iter::once(member.member_id)).is_some()
+    let is_founded = member.cluster_id == member::derive_cluster_id(&[member.member_id])
         && member.birth.is_some()
         && matches!(LineageFiles::new(disk, &config.member_dir()).lineage(), Ok(None));
-    (config.awaits_peers() && lists_only_itself && is_founded).then(|| Founder {
+    (config.awaits_peers() && is_founded).then(|| Founder {
         owner: Owner {
             member: member.member_id,
             cluster: member.cluster_id,

@@ -61,7 +61,8 @@ impl LineageFiles {
         if self.file(Name::RefusedRecovery).exists()? {
             return Ok(Some(Recovery::Refused));
         }
-        Ok(lineage.predecessors.into_iter().next().map(|latest| {
+        // A member that was alone leaves no rival, but the members of the cluster before it would stop for this one.
+        Ok(lineage.predecessors.into_iter().find(|it| !it.abandoned.is_empty()).map(|latest| {
             Recovery::Of(Rivals {
                 cluster: latest.cluster.map(ClusterId),
                 former: MemberId(latest.member),
@@ -77,6 +78,12 @@ impl LineageFiles {
             Content::Missing => None,
             content => Verdict::of(content.valid().unwrap_or_default(), owner, others),
         })
+    }
+
+    /// What to do instead of using this member's data, if that is of a cluster that it has founded by mistake.
+    pub fn mistaken_founding(&self, owner: Owner) -> io::Result<Option<String>> {
+        let verdict = self.verdict(owner, &[])?.filter(|verdict| verdict.record.is_founder);
+        Ok(verdict.map(|verdict| verdict.advice(&self.member_dir)))
     }
 
     pub(crate) fn is_superseded(&self) -> io::Result<bool> {

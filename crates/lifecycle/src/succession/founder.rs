@@ -18,20 +18,25 @@ pub struct Founder {
 }
 
 impl Founder {
-    /// Whether this caller is certainly of another cluster. Only a leader that is the only voter knows every member.
-    /// Once an operator has added a voter, the founding was no mistake.
-    pub fn is_stranger(&self, caller: MemberId, state: &State, leader: MemberId) -> bool {
+    /// Whether this caller is of another cluster. With a second voter, the founder may not know every member yet.
+    pub fn is_stranger(&self, caller: MemberId, state: &State) -> bool {
         let is_alone = state.members.values().all(|it| it.is_learner || it.id() == self.owner.member);
-        leader == self.owner.member && is_alone && !state.members.contains_key(&caller.0)
+        is_alone && !state.members.contains_key(&caller.0)
     }
 
-    /// The verdict, if this member must stop because of this response at a stranger's address. A stale host has no
-    /// quorum, so it stops nothing.
-    pub fn judge(&self, address: &Address, status: &Status) -> Option<Verdict> {
+    /// The verdict, if this member must stop because of this response at a stranger's address. Until it leads, it may
+    /// still be replaying the addition of that stranger. A stale host has no quorum, so it stops nothing.
+    pub fn judge(&self, address: &Address, status: &Status, leader: MemberId) -> Option<Verdict> {
+        if leader != self.owner.member {
+            return None;
+        }
         let found = status.cluster.as_ref()?;
         let is_other = (found.cluster_id, found.birth) != (self.owner.cluster, self.owner.birth);
-        let is_this_host =
-            |it: &Member| it.name == self.name && it.peer_urls.iter().any(|url| self.peer_urls.contains(url));
+        // A member that was added again has no name yet. In an unrelated cluster, its URL may be a typing error.
+        let is_this_host = |it: &Member| {
+            it.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+                && (it.name == self.name || found.cluster_id == self.owner.cluster)
+        };
         (status.is_current && is_other && found.members.iter().any(is_this_host))
             .then(|| Verdict::on_founder(self.owner, address, found))
     }

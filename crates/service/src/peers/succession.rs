@@ -71,9 +71,8 @@ impl Succession {
     }
 
     fn founder_against(&self, local: &Local, caller: MemberId) -> Option<&Founder> {
-        let leader = MemberId(local.progress.leader());
         let founder = self.founder.as_ref();
-        founder.filter(|founder| local.cluster.read(|state| founder.is_stranger(caller, state, leader)))
+        founder.filter(|founder| local.cluster.read(|state| founder.is_stranger(caller, state)))
     }
 
     /// See [`peer::Host::is_stranger`].
@@ -112,7 +111,8 @@ impl Succession {
 
     async fn probe_stranger(&self, local: &Local, peers: &Peers, address: Address) -> Option<Verdict> {
         let status = peers.status(&address.1, PROBE_TIMEOUT).await.ok()?;
-        self.founder_against(local, address.0)?.judge(&address, &status)
+        self.founder_against(local, address.0)?
+            .judge(&address, &status, MemberId(local.progress.leader()))
     }
 
     /// Logs and records why this member stops.

@@ -153,7 +153,8 @@ fn replace_command(disk: &DynDisk, config: &Config, has_wal: bool) -> String {
 pub fn stranger_advice(disk: &DynDisk, config: &Config) -> String {
     format!(
         "if this member's data is from before a restore, a recovery or a new founding, and the other cluster has a \
-         quorum: stop this member, run `{}`, and start it with the settings that it prints. If neither cluster has one, \
+         quorum and the data that you want: stop this member, run `{}`, and start it with the settings that it prints. \
+         If neither cluster has one, or the other lacks that data, \
          stop all members, and run `{}` on a host with the data that you want. If only the address is wrong, compare the \
          peer URLs in etcdctl member list with each member's listen URLs",
         replace_command(disk, config, true),

@@ -120,6 +120,7 @@ impl Log {
         };
         let forced = self.forces.iter().rfind(|forced| forced.index <= base.last.index);
         self.forces.iter().any(has_missed_removal)
+            || forced.is_some_and(|it| base.revision.unsigned_abs() < it.bump)
             || forced
                 .and_then(|it| it.origin)
                 .zip(base.origin)
