@@ -3,7 +3,7 @@
 import base64
 import json
 
-from kubernetes import Page, shows, shows_report
+from kubernetes import shows, shows_report
 from lab import HERE, run, say, until
 from releases import Load, Release, make_cluster, start_backups
 
