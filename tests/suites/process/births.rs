@@ -96,6 +96,24 @@ async fn of_two_survivors_that_are_forced_together_one_serves() {
     assert_eq!(cluster.get(1 - refused, "key", false).await.as_deref(), Some("old"));
 }
 
+#[tokio::test]
+#[ignore = "long"]
+async fn a_force_of_a_superseded_member_repeats_no_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 3).await;
+    cluster.add_flags(0, &[FORCE]);
+    cluster.restart(0);
+    cluster.put(0, "key", "first").await;
+    let issued = cluster.status(0).await.header.unwrap().revision;
+    cluster.restart(1);
+    wait_for_line(&cluster, 1, "this member is superseded").await;
+    (0..2).for_each(|index| cluster.kill(index));
+    cluster.add_flags(1, &[FORCE]);
+    cluster.restart(1);
+    assert_eq!(cluster.get(1, "key", false).await.as_deref(), Some("old"));
+    assert!(cluster.status(1).await.header.unwrap().revision > issued);
+}
+
 fn restore(database: &Path, data_dir: &Path, index: usize, urls: &[String]) -> api::ClusterId {
     let initial: Vec<String> = urls.iter().enumerate().map(|(at, url)| format!("m{at}={url}")).collect();
     let options = restore_options(database, data_dir, index, &initial.join(","), urls[index].clone());

@@ -380,6 +380,32 @@ async fn a_second_restore_on_a_superseded_host_repeats_no_revision() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_snapshot_from_other_addresses_does_not_start_beside_the_listed_hosts() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let restore = Hosts::start(elsewhere.path(), 1, &[]).await.save();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    hosts.stop([0]);
+    hosts.cluster.put(1, "key", "live").await;
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    hosts.run(0, &restore).unwrap();
+    assert!(!hosts.cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert_eq!(hosts.value(2).await, "live");
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_corrected_restore_still_protects_the_newer_data_of_other_hosts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 2, &[]).await;
+    let restore = hosts.save();
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    for command in [format!("{restore} --bump-revision=5000"), restore] {
+        assert!(printed(&hosts.run(0, &command).unwrap(), "rejoin").contains("--recovered-to"));
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_rehearsal_on_other_hosts_leaves_production_alone() {
     let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut production = Hosts::start(dir.path(), 2, &[]).await;

@@ -199,9 +199,11 @@ impl Host<'_> {
         // A cluster on other hosts is not this one's to replace, as in a rehearsal.
         let local = found.map(|found| (found.overview.log.identity.map(|(id, _)| id), &found.overview.members));
         let of_source = (Some(source.point.cluster).filter(|id| id.0 != 0), &source.members);
+        // After a move to other addresses, only the settings name the hosts that may still run a cluster.
+        let (listed_id, listed) = self.listed();
         let replaced: Vec<_> = local
             .into_iter()
-            .chain([of_source])
+            .chain([of_source, (Some(listed_id), &listed)])
             .filter_map(|(cluster, state)| {
                 Some((cluster, state, state.members.values().find(|it| in_place.is_at(it))?))
             })
@@ -210,19 +212,16 @@ impl Host<'_> {
         if let Some(latest) = predecessors.next() {
             self.record_lineage(latest, predecessors.collect())?;
         }
-        let is_behind = found.is_some_and(|found| source.point.compare(found) == Comparison::Newer);
+        // The raised revision of a restore that has never run is no newer data.
+        let has_run = found.filter(|found| found.overview.log.last.term > 1);
+        let is_behind = has_run.is_some_and(|found| source.point.compare(found) == Comparison::Newer);
         let is_deliberate = (is_behind && matches!(data, Data::Snapshot { .. })) || until != Until::Newest;
         let revision = source.point.revision;
         // This host may have lost its data, and founded a cluster alone.
         let mut voters = replaced.iter().map(|(_, state, own)| other_voters(state, own));
-        let others = voters.find(|voters| !voters.is_empty());
         Ok(Staged {
             report: format!("Possible data loss: every write after revision {revision} of the old cluster.\n"),
-            others: if replaced.is_empty() {
-                self.listed()
-            } else {
-                others.unwrap_or_default()
-            },
+            others: voters.find(|voters| !voters.is_empty()).unwrap_or_default(),
             point: (!is_deliberate).then_some(source.point),
         })
     }
@@ -242,17 +241,26 @@ impl Host<'_> {
         recorded.map_err(files::write_failure(&dir))
     }
 
-    /// The other members of `--initial-cluster`.
-    fn listed(&self) -> Vec<Member> {
-        let server = &self.settings.server;
+    /// The cluster that `--initial-cluster` founds.
+    fn listed(&self) -> (ClusterId, State) {
+        let (server, own) = (&self.settings.server, &self.settings.member);
         let listed = compat::initial_cluster::InitialCluster::parse(&server.initial_cluster).unwrap_or_default();
-        let others = listed.members().iter().filter(|(name, _)| **name != server.name);
-        let member = |(name, urls): (&String, &Vec<compat::url::Url>)| Member {
-            name: name.clone(),
-            peer_urls: urls.iter().map(ToString::to_string).collect(),
-            ..Member::default()
-        };
-        others.map(member).collect()
+        let others = listed.members().iter().filter(|(name, _)| **name != own.name);
+        let others =
+            others.map(|(name, urls)| (name.clone(), urls.iter().map(ToString::to_string).collect::<Vec<_>>()));
+        let mut state = State::default();
+        for (name, peer_urls) in others.chain([(own.name.clone(), own.peer_urls.clone())]) {
+            let id = member::derive_member_id(&peer_urls, &server.initial_cluster_token, None).0;
+            let member = Member {
+                id,
+                name,
+                peer_urls,
+                ..Member::default()
+            };
+            state.members.insert(id, member);
+        }
+        let ids: Vec<_> = state.members.values().map(Member::id).collect();
+        (member::derive_cluster_id(&ids), state)
     }
 
     /// The hosts that an earlier recovery has invited, and that are not among `listed`. Their data is still that of the

@@ -42,10 +42,12 @@ pub(in crate::bootstrap) fn read(
     let committed = replay::committed(log.entries, &log.hard_state);
     let settled = replay::membership(config, committed, database.backend.consistent_index().0, database)?;
     let needed_among = needed_among(&settled, owner).and(needed_among(&state, owner));
+    // A successor has already issued the revisions after the first bump.
+    let bumps = if verdict.is_some() { 2 } else { 1 };
     Ok(Standing {
         owner,
         force: config.force,
-        bump: if config.force_bumps_revision { REVISION_BUMP } else { 0 },
+        bump: if config.force_bumps_revision { bumps * REVISION_BUMP } else { 0 },
         election: config.election(),
         member_dir: config.member_dir(),
         last,
