@@ -34,9 +34,12 @@ pub struct Predecessor {
     pub cluster: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub birth: Option<u64>,
-    /// The recovered member's ID in that cluster.
+    /// The recovered member's ID in that cluster; 0 if it was restored for none of that cluster's addresses.
     pub member: u64,
     pub abandoned: Vec<Abandoned>,
+    /// The member comes from `snapshot restore`, so its ID derives from flags, and proves nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 impl Predecessor {
@@ -47,7 +50,36 @@ impl Predecessor {
             birth: birth.map(u64::from),
             member: member.0,
             abandoned: others.map(Abandoned::from).collect(),
+            is_restored: false,
         }
+    }
+
+    /// The cluster of a snapshot, whose members are in `state`. `None` unless `new` leaves one of several out, because
+    /// two clusters at the same addresses cannot both have a quorum.
+    pub fn of_restore(cluster: Option<ClusterId>, state: &State, new: &[Member], own: MemberId) -> Option<Predecessor> {
+        let at = |old: &Member| {
+            let shares_url = |it: &&Member| it.peer_urls.iter().any(|url| old.peer_urls.contains(url));
+            new.iter().find(shares_url).map(Member::id)
+        };
+        let old = state.members.values();
+        let abandoned: Vec<Abandoned> = old.clone().filter(|it| at(it).is_none()).map(Abandoned::from).collect();
+        (old.len() > 1 && !abandoned.is_empty()).then(|| Predecessor {
+            cluster: cluster.map(|id| id.0),
+            birth: None,
+            member: old.clone().find(|it| at(it) == Some(own)).map_or(0, |it| it.id),
+            abandoned,
+            is_restored: true,
+        })
+    }
+
+    /// The predecessor of a member that runs at `peer_urls`, which a restore may not have been told. `None` if it takes
+    /// no member's place, as in a rehearsal.
+    pub(crate) fn placed_at(mut self, peer_urls: &[String]) -> Option<Predecessor> {
+        if self.member == 0 {
+            let is_own = |it: &Abandoned| it.peer_urls.iter().any(|url| peer_urls.contains(url));
+            self.member = self.abandoned.remove(self.abandoned.iter().position(is_own)?).id;
+        }
+        Some(self)
     }
 
     pub(crate) fn has_abandoned(&self, id: u64) -> bool {
@@ -91,7 +123,7 @@ impl Lineage {
 
     /// Whether it has kept the IDs that it had in a predecessor.
     pub fn is_forced(&self) -> bool {
-        self.predecessors.iter().any(|it| it.member == self.member)
+        self.predecessors.iter().any(|it| it.member == self.member && !it.is_restored)
     }
 
     pub fn encode(&self) -> Vec<u8> {

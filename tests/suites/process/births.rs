@@ -145,6 +145,74 @@ async fn restored_hosts_have_one_cluster_id_exactly_if_they_have_the_same_data()
     assert_ne!(restored(&blue, 1), id);
 }
 
+/// Restores the first host's database in its place, with the old token, as a cluster of `urls`.
+fn restore_first(cluster: &Cluster, urls: &[String]) {
+    let data = &cluster.specs[0].data;
+    let old = data.with_extension("old");
+    fs::rename(data, &old).unwrap();
+    let initial: Vec<String> = urls.iter().enumerate().map(|(at, url)| format!("m{at}={url}")).collect();
+    let mut options = restore_options(&old.join("member/snap/db"), data, 0, &initial.join(","), urls[0].clone());
+    options.initial_cluster_token = "handbook".to_owned();
+    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::default());
+    etcdutl::restore(&disk, &options, etcdutl::log_nowhere).unwrap();
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_restore_on_one_host_does_not_start_beside_the_others() {
+    for is_told_its_url in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = stopped(dir.path(), 3).await;
+        let url = if is_told_its_url {
+            peer_url(&cluster, 0)
+        } else {
+            "http://localhost:2380".to_owned()
+        };
+        restore_first(&cluster, &[url]);
+        (1..3).for_each(|index| cluster.restart(index));
+        cluster.put(1, "key", "later").await;
+        assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+        let log = cluster.log(0);
+        let advice = log.split_once("stop its members, and run `").expect(&log).1;
+        (1..3).for_each(|index| cluster.kill(index));
+        let command = advice.split('`').next().unwrap();
+        assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
+        cluster.restart(0);
+        assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("old"));
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn old_members_stop_for_a_host_that_was_restored_without_them() {
+    for listed in [1, 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = stopped(dir.path(), 3).await;
+        restore_first(&cluster, &(0..listed).map(|index| peer_url(&cluster, index)).collect::<Vec<_>>());
+        cluster.add_flags(0, &[FORCE]);
+        cluster.restart(0);
+        cluster.put(0, "key", "restored").await;
+        (1..3).for_each(|index| cluster.restart(index));
+        for index in 1..3 {
+            wait_for_line(&cluster, index, "this member is superseded").await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_restore_for_another_address_runs_beside_the_cluster() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (mut cluster, mut drill) = (stopped(dir.path(), 3).await, stopped(elsewhere.path(), 1).await);
+    let (database, data) = (cluster.specs[0].data.join("member/snap/db"), &drill.specs[0].data);
+    fs::remove_dir_all(data).unwrap();
+    restore(&database, data, 0, &[peer_url(&drill, 0)]);
+    (0..3).for_each(|index| cluster.restart(index));
+    cluster.put(0, "key", "later").await;
+    drill.restart(0);
+    assert_eq!(drill.get(0, "key", false).await.as_deref(), Some("old"));
+}
+
 fn made(parent: &Path, name: &str) -> std::path::PathBuf {
     fs::create_dir(parent.join(name)).unwrap();
     parent.join(name)

@@ -271,6 +271,24 @@ async fn a_recovered_member_restarts_beside_an_old_leader_and_stops_it() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_recovery_of_a_superseded_member_repeats_no_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    recover_in_place(&cluster, 0);
+    cluster.restart(0);
+    cluster.put(0, "owner", "first").await;
+    let issued = cluster.status(0).await.header.unwrap().revision;
+    cluster.restart(1);
+    await_verdict(&mut cluster, 1).await;
+    (0..2).for_each(|index| cluster.kill(index));
+    recover_in_place(&cluster, 1);
+    cluster.restart(1);
+    assert!(cluster.status(1).await.header.unwrap().revision > issued);
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_second_survivor_does_not_start_beside_the_first() {
     let dir = tempfile::Builder::new().prefix("it's ").tempdir().unwrap();
     let mut cluster = start(dir.path(), &[]).await;

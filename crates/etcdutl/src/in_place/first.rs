@@ -198,7 +198,7 @@ impl Host<'_> {
         let source = restore::restore_above(self.disk, &request, in_place.seen_revision, logger)?.source;
         // A cluster on other hosts is not this one's to replace, as in a rehearsal.
         let local = found.map(|found| (found.overview.log.identity.map(|(id, _)| id), &found.overview.members));
-        let of_source = (Some(source.point.cluster).filter(|id| id.0 != 0), &source.members);
+        let of_source = (source.cluster(), &source.members);
         // After a move to other addresses, only the settings name the hosts that may still run a cluster.
         let (listed_id, listed) = self.listed();
         let replaced: Vec<_> = local

@@ -59,7 +59,7 @@ impl<'a> Directories<'a> {
         if let Some(successor) = self.foreign.iter().find(|found| succeeds(disk, found, cluster, &self.state)) {
             return Some((successor, "was already recovered from this cluster"));
         }
-        // A member that was added after a recovery has no lineage, and neither has a restored one.
+        // A member that was added after a recovery has no lineage, and a restored one may have none.
         let revision = |found: &Assessment| found.database.as_ref().map_or(0, |base| base.revision);
         // Without its database, the result of a recovery would seem to be behind its originals.
         let compares_revisions = self.lost_result.is_none();
@@ -77,7 +77,9 @@ impl<'a> Directories<'a> {
 fn repeats(disk: &DynDisk, found: &Assessment, earlier: &Assessment) -> bool {
     found.overview.log.last.term <= 1
         && earlier.overview.member() == found.overview.member()
-        && lineage(disk, found).is_some_and(|lineage| !lineage.is_forced())
+        && lineage(disk, found).is_some_and(|lineage| {
+            !lineage.is_forced() && lineage.predecessors.first().is_some_and(|latest| !latest.is_restored)
+        })
 }
 
 /// The directories that belong to the same cluster as the first one whose WAL names a cluster ID.

@@ -243,7 +243,9 @@ pub(crate) fn from_directories(
             0 => 0,
             bump => {
                 let behind = u64::try_from(options.seen_revision() - choice.plan.base.revision).unwrap_or(0);
-                bump.saturating_add(skipped.unwrap_or(0).max(behind))
+                // A successor has already issued the revisions after the first bump.
+                let unseen = if choice.is_superseded { lifecycle::REVISION_BUMP } else { 0 };
+                bump.saturating_add(skipped.unwrap_or(0).max(behind).max(unseen))
             }
         };
         let (outcome, ready) = build(disk, surviving_data, own, &output, bump, options, logger)?;

@@ -1,10 +1,11 @@
-//! Names the old cluster in a recovered data directory, so that its members stop when they return.
+//! Names the old cluster in a recovered or restored data directory, so that its members stop when they return.
 
 use std::path::Path;
 
 use lifecycle::{Lineage, LineageFiles, Predecessor, RestoredCluster};
 use world::DynDisk;
 
+use super::database::Source;
 use crate::Failure;
 
 pub(crate) struct Ancestry {
@@ -28,6 +29,14 @@ impl Ancestry {
             other: None,
             earlier: earlier.collect(),
         }
+    }
+
+    pub(super) fn of_restore(source: &Source, new: &RestoredCluster) -> Option<Ancestry> {
+        Some(Ancestry {
+            predecessor: Predecessor::of_restore(source.cluster(), &source.members, &new.members, new.member_id)?,
+            other: None,
+            earlier: Vec::new(),
+        })
     }
 
     pub(super) fn record(&self, disk: &DynDisk, member_dir: &Path, new: &RestoredCluster) -> Result<(), Failure> {

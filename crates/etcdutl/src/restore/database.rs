@@ -30,6 +30,13 @@ pub(crate) struct Source {
     pub members: State,
 }
 
+impl Source {
+    /// `None` without a label.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        Some(self.point.cluster).filter(|id| id.0 != 0)
+    }
+}
+
 /// A copied database that has passed its checks, and is not changed yet.
 pub(super) struct Checked {
     db: Db,

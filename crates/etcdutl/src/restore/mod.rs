@@ -360,7 +360,6 @@ fn write_data_dir(
     let origin = match source {
         Source::File(snapshot) => snapshot.copy(disk, &temp_db, &restore).map(|()| None)?,
         Source::SurvivingData(surviving_data) => {
-            surviving_data.ancestry.record(disk, &config.member_dir(), new_cluster)?;
             surviving_data.fetch(disk, &temp_db).map(|()| surviving_data.origin.clone())?
         }
         Source::Backup(backup) => {
@@ -387,6 +386,14 @@ fn write_data_dir(
     let mut ready = database.convert(new_cluster, restore.bump_revision)?;
     if let Source::Backup(backup) = source {
         ready.source.point.cluster = ClusterId(backup.selection.history.cluster().unwrap_or(0));
+    }
+    let restored = Ancestry::of_restore(&ready.source, new_cluster);
+    let ancestry = match source {
+        Source::SurvivingData(surviving_data) => Some(&surviving_data.ancestry),
+        Source::File(_) | Source::Backup(_) => restored.as_ref(),
+    };
+    if let Some(ancestry) = ancestry {
+        ancestry.record(disk, &config.member_dir(), new_cluster)?;
     }
     // After this rename, a member can start on the directory.
     disk.rename(&temp_db, &config.db_path()).map_err(failed("rename"))?;

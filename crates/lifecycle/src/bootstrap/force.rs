@@ -196,7 +196,11 @@ pub(super) fn begin(
     log.wal.close()?;
     // After the WAL, so that no member that still belongs to its cluster has this record. If a crash loses it, the old
     // members recognize this one by its removals, as they do a forced etcd.
-    let predecessor = Predecessor::new(Some(owner.cluster), owner.birth, owner.member, &state);
+    let predecessor = match term > FIRST_TERM.0 {
+        true => Predecessor::new(Some(owner.cluster), owner.birth, owner.member, &state),
+        // After a restore that has seen no election, the others still run the snapshot's cluster, under another ID.
+        false => Predecessor::new(None, None, owner.member, &state),
+    };
     LineageFiles::new(disk, &config.member_dir())
         .record_forced(owner.cluster, predecessor)
         .map_err(config.disk_error())?;

@@ -105,7 +105,7 @@ fn decide(standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
         (_, Some(Recovery::Of(rivals))) => (rivals.clone(), Spent::Recovery),
         (_, Some(Recovery::Refused)) => {
             return refuse(format!(
-                "this data directory is the result of etcdutl recover, and an earlier start found that the old cluster \
+                "this data directory was recovered or restored, and an earlier start found that the old cluster \
                  still has a leader. If that cluster is now down for good, run `{}`, and start again",
                 Name::RefusedRecovery.removal_command(&standing.member_dir)
             ));
@@ -176,8 +176,8 @@ impl Succession {
                  members, and {OVERRIDE}. If it is an unrelated one at a reused address, do that without stopping them"
             ),
             Spent::Recovery => format!(
-                "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, put \
-                 the original data back (after --in-place: {}), or move this directory aside and \
+                "this data directory was recovered or restored, but {found}. To keep the running cluster, put \
+                 the original data back (after recover --in-place: {}), or move this directory aside and \
                  replace the member (etcdctl member replace). To abandon it anyway, stop its members, and run `{}`; or \
                  {OVERRIDE}",
                 Remedy::Undo(standing.owner.cluster),

@@ -50,7 +50,7 @@ pub struct Standing {
     pub(crate) is_alone: bool,
     /// How many voters there are, if no quorum can do without this member. It then has every committed write.
     pub(crate) needed_among: Option<usize>,
-    /// For the result of `etcdutl recover`, until it has elected itself.
+    /// For the result of a recovery or a restore, until it has elected itself.
     pub(crate) recovery: Option<Recovery>,
     pub(crate) verdict: Option<Verdict>,
 }

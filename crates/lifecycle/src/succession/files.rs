@@ -49,7 +49,7 @@ impl LineageFiles {
 
     /// For a member that has seen no election. After one, it may hold the only copy of a write, so old members never
     /// keep it from starting again.
-    pub(crate) fn recovery(&self, owner: Owner) -> io::Result<Option<Recovery>> {
+    pub(crate) fn recovery(&self, owner: Owner, peer_urls: &[String]) -> io::Result<Option<Recovery>> {
         let lineage = match self.lineage() {
             Ok(Some(lineage)) if lineage.describes(owner.cluster, owner.member) && !lineage.is_forced() => lineage,
             Ok(_) => return Ok(None),
@@ -62,7 +62,8 @@ impl LineageFiles {
             return Ok(Some(Recovery::Refused));
         }
         // A member that was alone leaves no rival, but the members of the cluster before it would stop for this one.
-        Ok(lineage.predecessors.into_iter().find(|it| !it.abandoned.is_empty()).map(|latest| {
+        let mut placed = lineage.predecessors.into_iter().filter_map(|it| it.placed_at(peer_urls));
+        Ok(placed.find(|it| !it.abandoned.is_empty()).map(|latest| {
             Recovery::Of(Rivals {
                 cluster: latest.cluster.map(ClusterId),
                 former: MemberId(latest.member),

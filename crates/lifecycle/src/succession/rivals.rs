@@ -7,7 +7,7 @@ use crate::lineage::{Abandoned, Predecessor};
 use crate::owner::Owner;
 use crate::survey::Response;
 
-/// What the result of `etcdutl recover` knows about its rivals.
+/// What the result of a recovery or a restore knows about its rivals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Recovery {
     Of(Rivals),

@@ -136,7 +136,9 @@ fn nothing_but_a_recovered_voter_stops_an_old_member() {
         let own = Lineage::new(OLD, MemberId(2), predecessor(OLD, 2, &[1, 2, 3]), &[]);
         assert!(!meeting().stops_if(|it| it.own_lineage = Some(own)), "a forced member that replays");
     }
-    assert!(!recovered().stops_if(|it| it.lineage = None), "a restore");
+    assert!(!recovered().stops_if(|it| it.lineage = None), "a restore by etcd's tool");
+    let elsewhere = |it: &mut Meeting| (it.members[0].name, it.latest().member) = ("m1".to_owned(), 0);
+    assert!(!recovered().stops_if(elsewhere), "a restore whose first start has checked nothing");
     assert!(
         !recovered().stops_if(|it| it.birth = Some(Birth(6))),
         "a later cluster with the same IDs"

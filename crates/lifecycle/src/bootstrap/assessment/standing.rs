@@ -36,7 +36,7 @@ pub(in crate::bootstrap) fn read(
     let (verdict, recovery) = if log.entries.last().map_or(start_term, |entry| entry.term()) > FIRST_TERM.0 {
         (files.verdict(owner, &others).map_err(config.disk_error())?, None)
     } else {
-        (None, files.recovery(owner).map_err(config.disk_error())?)
+        (None, files.recovery(owner, &config.peer_urls).map_err(config.disk_error())?)
     };
     // Either membership may have been in force.
     let committed = replay::committed(log.entries, &log.hard_state);
