@@ -6,12 +6,14 @@ The operator knows the members' flags and directories, which hosts and disks are
 import contextlib
 import functools
 import os
+import re
 import shlex
 import shutil
 import signal
 import subprocess
 import textwrap
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -48,13 +50,8 @@ def _advice_in_prose(host: Host) -> str | None:
     """The shell commands for steps that a log only describes."""
     if "The flag is now spent, so the next start is an ordinary one" in host.log():
         return ": start again"
-    steps = {
-        "move its data and WAL directories aside, and add it again": (host.data_dir, host.wal_dir),
-        "To let it join again, move its data directory aside": (host.data_dir,),
-    }
-    for words, paths in steps.items():
-        if words in host.log():
-            return " && ".join(shlex.join(["mv", "-T", str(path), f"{path}.old"]) for path in paths if path)
+    if re.search("move its data and WAL directories aside, and add it again|To let it join again, move its data and WAL", host.log()):
+        return " && ".join(shlex.join(["mv", "-T", str(path), f"{path}.old"]) for path in (host.data_dir, host.wal_dir) if path)
     return None
 
 
@@ -286,6 +283,8 @@ class Operator:
         return host, shlex.join(["etcdutl", "recover", *(f"--{name}={value}" for name, value in flags.items() if value)])
 
     def _recover(self, host: Host, command: str) -> list[Host]:
+        if "--in-place" in command:
+            return self._recover_in_place(host, command)
         while self._unwanted:
             # Only the operator can make this choice on each host, so it does not count as a command.
             mixed, name = self._unwanted.popitem()
@@ -313,6 +312,25 @@ class Operator:
                 return []
             else:
                 raise DeadEnd(f"{' '.join(command.split()[:2])} prints no next command")
+
+    def _recover_in_place(self, first: Host, command: str) -> list[Host]:
+        has_succeeded, output = self._run_with_flags(first, command, self._run_counted)
+        if not has_succeeded:
+            raise DeadEnd("etcdutl recover --in-place fails")
+        self.story.is_recovered = True
+        rejoin = printed.next_block(output)
+        for host in self._hosts:
+            if host is not first and not (rejoin and self._run_with_flags(host, rejoin, self._run)[0]):
+                raise DeadEnd(f"{host.name} cannot rejoin")
+        return self._hosts
+
+    def _run_with_flags(self, host: Host, command: str, run: Callable[[str], tuple[bool, str]]) -> tuple[bool, str]:
+        """These hosts have no package, so a command that reads the settings asks for them."""
+        has_succeeded, output = run(f"{command} -- {shlex.join(host.arguments())}")
+        if "settings have --force-new-cluster\nRemove it, and repeat" in output:
+            del host.flags["force-new-cluster"]
+            return self._run_with_flags(host, command, run)
+        return has_succeeded, output
 
     def _run_counted(self, command: str) -> tuple[bool, str]:
         """Runs a command while all members are stopped, and checks what it does to their files."""

@@ -102,8 +102,11 @@ class Host:
     def _log_file(self) -> Path:
         return self.directory.with_suffix(f".{self._starts}.log")
 
+    def arguments(self) -> list[str]:
+        return [f"--{name}={value}" for name, value in self.flags.items()]
+
     def start(self, binaries: Path) -> None:
-        self._command = [str(binaries / "etcd"), *(f"--{name}={value}" for name, value in self.flags.items())]
+        self._command = [str(binaries / "etcd"), *self.arguments()]
         self._retries_left, self.retried_logs = self.retries, []
         self._spawn()
 

@@ -251,7 +251,7 @@ impl<'a> Driver<'a> {
             End::Failed => Err(self.failure.take().expect("a start has failed")),
             End::Removed if self.lifecycle.phase() == Phase::Joining => Err(OpenError::Removed(
                 "this member's data is unusable, and its cluster has removed it. To let it join again, move its data \
-                 directory aside"
+                 and WAL directories aside"
                     .to_owned(),
             )
             .into()),
