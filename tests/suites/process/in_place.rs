@@ -249,7 +249,7 @@ async fn a_restored_member_does_not_start_beside_the_cluster_that_it_replaces() 
     let mut member = hosts.cluster.specs[0].spawn();
     assert!(!member.wait_for_exit(WAIT_TIMEOUT).success());
     let log = member.log_text();
-    let undo = log.split("after --in-place: ").nth(1).unwrap().split(')').next().unwrap();
+    let undo = log.split("after recover --in-place: ").nth(1).unwrap().split(')').next().unwrap();
     hosts.run(0, &format!("{undo} --env-file=etcd.conf")).unwrap();
     hosts.cluster.restart(0);
     assert_eq!(hosts.value(0).await, "later");
