@@ -27,6 +27,12 @@ impl From<&Member> for Abandoned {
     }
 }
 
+impl Abandoned {
+    fn is_at(&self, peer_urls: &[String]) -> bool {
+        self.peer_urls.iter().any(|url| peer_urls.contains(url))
+    }
+}
+
 /// A cluster from which a member was recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
@@ -54,32 +60,20 @@ impl Predecessor {
         }
     }
 
-    /// The cluster of a snapshot, whose members are in `state`. `None` unless `new` leaves one of several out, because
-    /// two clusters at the same addresses cannot both have a quorum.
-    pub fn of_restore(cluster: Option<ClusterId>, state: &State, new: &[Member], own: MemberId) -> Option<Predecessor> {
-        let at = |old: &Member| {
-            let shares_url = |it: &&Member| it.peer_urls.iter().any(|url| old.peer_urls.contains(url));
-            new.iter().find(shares_url).map(Member::id)
-        };
-        let old = state.members.values();
-        let abandoned: Vec<Abandoned> = old.clone().filter(|it| at(it).is_none()).map(Abandoned::from).collect();
-        (old.len() > 1 && !abandoned.is_empty()).then(|| Predecessor {
-            cluster: cluster.map(|id| id.0),
-            birth: None,
-            member: old.clone().find(|it| at(it) == Some(own)).map_or(0, |it| it.id),
-            abandoned,
-            is_restored: true,
-        })
+    /// The cluster of a snapshot with the members in `state`, for a member that is restored at `peer_urls`.
+    pub fn of_restore(cluster: Option<ClusterId>, state: &State, peer_urls: &[String]) -> Predecessor {
+        let mut predecessor = Predecessor::new(cluster, None, MemberId(0), state);
+        predecessor.is_restored = true;
+        predecessor.place_at(peer_urls);
+        predecessor
     }
 
-    /// The predecessor of a member that runs at `peer_urls`, which a restore may not have been told. `None` if it takes
-    /// no member's place, as in a rehearsal.
-    pub(crate) fn placed_at(mut self, peer_urls: &[String]) -> Option<Predecessor> {
-        if self.member == 0 {
-            let is_own = |it: &Abandoned| it.peer_urls.iter().any(|url| peer_urls.contains(url));
-            self.member = self.abandoned.remove(self.abandoned.iter().position(is_own)?).id;
+    fn place_at(&mut self, peer_urls: &[String]) {
+        if self.member == 0
+            && let Some(own) = self.abandoned.iter().position(|it| it.is_at(peer_urls))
+        {
+            self.member = self.abandoned.remove(own).id;
         }
-        Some(self)
     }
 
     pub(crate) fn has_abandoned(&self, id: u64) -> bool {
@@ -88,9 +82,12 @@ impl Predecessor {
 
     /// A forced cluster keeps its predecessor's ID, so only the members tell the two apart.
     pub(crate) fn is(&self, owner: Owner, members: &[Member]) -> bool {
+        // A snapshot can be old. Its member's first start has not asked those that have moved since.
+        let was_asked =
+            |member: &Member| !self.is_restored || self.abandoned.iter().any(|it| it.is_at(&member.peer_urls));
         self.cluster.is_none_or(|id| id == owner.cluster.0)
             && !Birth::differ(self.birth.map(Birth), owner.birth)
-            && members.iter().any(|member| self.has_abandoned(member.id))
+            && members.iter().any(|member| self.has_abandoned(member.id) && was_asked(member))
     }
 }
 
@@ -119,6 +116,14 @@ impl Lineage {
             member: member.0,
             predecessors,
         }
+    }
+
+    /// For a member that runs at `peer_urls`, which a restore may not have been told. One that takes no member's place,
+    /// as in a rehearsal, replaces no cluster.
+    pub fn placed_at(mut self, peer_urls: &[String]) -> Lineage {
+        self.predecessors.iter_mut().for_each(|it| it.place_at(peer_urls));
+        self.predecessors.retain(|it| it.member != 0);
+        self
     }
 
     /// Whether it has kept the IDs that it had in a predecessor.

@@ -31,9 +31,11 @@ impl Ancestry {
         }
     }
 
+    /// `None` unless one member is restored from a snapshot of several, because only that one serves by itself.
     pub(super) fn of_restore(source: &Source, new: &RestoredCluster) -> Option<Ancestry> {
-        Some(Ancestry {
-            predecessor: Predecessor::of_restore(source.cluster(), &source.members, &new.members, new.member_id)?,
+        let [own] = &new.members[..] else { return None };
+        (source.members.members.len() > 1).then(|| Ancestry {
+            predecessor: Predecessor::of_restore(source.cluster(), &source.members, &own.peer_urls),
             other: None,
             earlier: Vec::new(),
         })

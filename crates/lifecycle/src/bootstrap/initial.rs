@@ -82,7 +82,8 @@ pub(super) fn check_restored_too(peer: MemberId, existing: &ExistingCluster, own
         "member {own} has already been bootstrapped: its data directory was restored from a snapshot, but the running \
          member {peer} knows it from before that. To restore the cluster, stop all members, and restore the same \
          snapshot for each. To keep the cluster's data instead, stop this member, move its data and WAL \
-         directories aside, run `{}`, and start it with the settings that this prints",
+         directories aside, run `{}`, and start it with the settings that this prints. If the others have no \
+         quorum for that, stop them, and run etcdutl recover --in-place on one of them",
         Remedy::Replace {
             member: &own.to_string(),
             peer_urls: &known.peer_urls.join(",")

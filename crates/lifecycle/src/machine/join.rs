@@ -187,6 +187,12 @@ impl Join {
             answers.doubts.extend(answer.clone().err());
             answers.by_name.push((name, answer.unwrap_or(Answer::Silent)));
         }
+        // A cluster that has called this process still exists when it falls silent.
+        if answers.by_name.iter().all(|(_, answer)| *answer == Answer::Empty) {
+            answers
+                .by_name
+                .extend(self.unlisted.iter().map(|url| (url.clone(), Answer::Silent)));
+        }
         answers
     }
 }

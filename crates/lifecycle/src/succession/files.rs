@@ -62,7 +62,7 @@ impl LineageFiles {
             return Ok(Some(Recovery::Refused));
         }
         // A member that was alone leaves no rival, but the members of the cluster before it would stop for this one.
-        let mut placed = lineage.predecessors.into_iter().filter_map(|it| it.placed_at(peer_urls));
+        let mut placed = lineage.placed_at(peer_urls).predecessors.into_iter();
         Ok(placed.find(|it| !it.abandoned.is_empty()).map(|latest| {
             Recovery::Of(Rivals {
                 cluster: latest.cluster.map(ClusterId),

@@ -1,6 +1,6 @@
 //! After a recovery, one cluster serves.
 //!
-//! `--force-new-cluster`, `etcdutl recover` and a restore make a *successor* from a part of a *predecessor*. The others
+//! `--force-new-cluster`, `etcdutl recover` and a restore make a *successor* from one member of a *predecessor*. The others
 //! may return with their data, and can be a quorum. The operator's decision wins: each of them stops once it has
 //! verified that a fellow voter was recovered, and serves without it at that voter's own peer URL. A mistake could
 //! therefore stop a working cluster, so a successor refuses its first start while its predecessor has a leader.
@@ -86,7 +86,7 @@ impl Observer<'_> {
         let mut predecessors = lineage.into_iter().flat_map(|lineage| &lineage.predecessors);
         // The host may have been recovered from the data that it had before its member was replaced.
         let has_run = self.members.iter().any(|it| it.id() == *voter && it.is_started());
-        let was_replaced = |id: u64| id != 0 && has_run && self.members.iter().all(|it| it.id != id);
+        let was_replaced = |id: u64| has_run && self.members.iter().all(|it| it.id != id);
         if predecessors.any(|it| (it.member == voter.0 || was_replaced(it.member)) && it.is(self.owner, &self.members))
         {
             return true;

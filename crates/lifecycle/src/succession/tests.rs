@@ -137,8 +137,21 @@ fn nothing_but_a_recovered_voter_stops_an_old_member() {
         assert!(!meeting().stops_if(|it| it.own_lineage = Some(own)), "a forced member that replays");
     }
     assert!(!recovered().stops_if(|it| it.lineage = None), "a restore by etcd's tool");
-    let elsewhere = |it: &mut Meeting| (it.members[0].name, it.latest().member) = ("m1".to_owned(), 0);
-    assert!(!recovered().stops_if(elsewhere), "a restore whose first start has checked nothing");
+    for has_moved in [false, true] {
+        let restored = |it: &mut Meeting| {
+            it.latest().is_restored = true;
+            it.latest()
+                .abandoned
+                .iter_mut()
+                .filter(|_| has_moved)
+                .for_each(|it| it.peer_urls.clear());
+        };
+        assert_eq!(
+            recovered().stops_if(restored),
+            !has_moved,
+            "members that have moved since a snapshot"
+        );
+    }
     assert!(
         !recovered().stops_if(|it| it.birth = Some(Birth(6))),
         "a later cluster with the same IDs"

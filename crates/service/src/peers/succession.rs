@@ -35,6 +35,7 @@ impl Succession {
         files: LineageFiles,
         cluster: ClusterId,
         member: MemberId,
+        peer_urls: &[String],
         founder: Option<Founder>,
     ) -> Succession {
         let lineage = files.lineage().unwrap_or_else(|error| {
@@ -47,7 +48,7 @@ impl Succession {
         });
         Succession {
             files,
-            lineage: lineage.filter(|lineage| lineage.describes(cluster, member)),
+            lineage: lineage.filter(|it| it.describes(cluster, member)).map(|it| it.placed_at(peer_urls)),
             founder,
             strangers: Mutex::default(),
             verdict: OnceLock::new(),

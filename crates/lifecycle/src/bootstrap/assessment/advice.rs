@@ -103,7 +103,7 @@ impl Overview {
 
 /// For a database and a WAL of different clusters. Only the operator knows which is wanted. `etcdutl` has no name for the
 /// member, and may have been given a copy.
-pub(super) fn way_out_of_mixture(disk: &DynDisk, config: &Config, log: &super::Log) -> String {
+pub(super) fn way_out_of_mixture(disk: &DynDisk, config: &Config) -> String {
     let choice = format!(
         "move the one that you do not want away: the WAL with `{}`, or the database with `mv {} {}`. Then put the \
          other's counterpart back if it still exists, or",
@@ -114,17 +114,14 @@ pub(super) fn way_out_of_mixture(disk: &DynDisk, config: &Config, log: &super::L
     if config.name.is_empty() {
         return format!("{choice} repeat this command");
     }
-    let replace = if log.named.len() <= 1 && config.initial_cluster.iter().all(|(name, _)| *name == config.name) {
-        String::new()
-    } else {
-        format!(
-            "if the other members have a quorum, run `{}`, and start this member with the settings that it prints. \
-             Otherwise, ",
-            replace_command(disk, config, true)
-        )
-    };
-    let (recover, name) = (recover_command(config), shell_word(&config.name));
-    format!("stop this member's service; {replace}{choice} run `{recover} --name={name}`")
+    // Either file may be of a cluster of one, so neither shows that there are no other members.
+    format!(
+        "stop this member's service; if other members have a quorum, run `{}`, and start this member with the settings \
+         that it prints. Otherwise, {choice} run `{} --name={}`",
+        replace_command(disk, config, true),
+        recover_command(config),
+        shell_word(&config.name)
+    )
 }
 
 /// Its files move, because the directory is usually a mount point.

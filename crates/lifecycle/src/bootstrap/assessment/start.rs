@@ -195,7 +195,7 @@ pub(super) fn refuse_mixture<T>(disk: &DynDisk, config: &Config) -> Result<T, Op
         config.db_path().display(),
         config.wal_dir().display(),
         api::NEXT_STEP,
-        super::advice::way_out_of_mixture(disk, config, &Log::read(disk, &config.wal_dir())?)
+        super::advice::way_out_of_mixture(disk, config)
     ))
 }
 

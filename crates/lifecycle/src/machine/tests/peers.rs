@@ -96,3 +96,12 @@ fn the_founder_waits_for_unlisted_members_to_connect() {
     assert!(matches!(action, Action::Survey { .. }), "{action:?}");
     assert_eq!(decide(&mut lifecycle, &[], ROOMY), Some(Action::CheckBackup));
 }
+
+#[test]
+fn a_member_that_lists_only_itself_founds_nothing_once_its_cluster_has_called() {
+    let mut lifecycle = joining(&config("a", &["a"]), Event::Empty(None));
+    let caller = running(&["a", "b", "c"], Some("etcd-cluster"));
+    assert!(decide(&mut lifecycle, &[("b", caller)], ROOMY).is_some());
+    lifecycle.feed(LATER, Event::Admitted(Err("no leader".to_owned())));
+    assert_eq!(decide(&mut lifecycle, &[], ROOMY), None);
+}

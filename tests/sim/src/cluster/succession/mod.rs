@@ -139,7 +139,7 @@ impl Scenario {
             1 => self.isolate(host),
             _ => self.pass(3)?,
         }
-        let succeeds = source == Source::Voter && method != Method::Restore;
+        let succeeds = source == Source::Voter;
         self.successor = succeeds.then_some(host);
         self.recover(host, method)?;
         let mut new = vec![host];
@@ -258,7 +258,7 @@ impl Scenario {
         let own_url = &self.site.hosts[host].config.peer_urls[0];
         let is_visible =
             |old: &usize| self.site.serves(*old) && self.site.are_connected(host, *old) && peer_url(*old) != *own_url;
-        let must_refuse = method != Method::Restore && self.old.iter().any(is_visible);
+        let must_refuse = self.old.iter().any(is_visible);
         if matches!(method, Method::Recover | Method::RecoverWithoutWal) && self.successor.is_some() {
             self.start_with_unreadable_lineage(host)?;
         }
@@ -274,7 +274,7 @@ impl Scenario {
                 if is_forced {
                     flag
                 } else {
-                    "recover, but the cluster still has a leader"
+                    "restored, but the cluster still has a leader"
                 },
             )?;
             self.retry_in_an_outage(host, method)?;
@@ -296,7 +296,9 @@ impl Scenario {
         self.site.power_cut(host);
         match (method, &start) {
             (Method::Force | Method::ForceWithEtcd, Start::Running) if members != 1 => Ok(()),
-            (Method::Recover | Method::RecoverWithoutWal, _) => self.expect_refusal(start, "an earlier start found"),
+            (Method::Recover | Method::RecoverWithoutWal | Method::Restore, _) => {
+                self.expect_refusal(start, "an earlier start found")
+            }
             _ => Err(format!("the retry of a refused start is {start:?}, with {members} members")),
         }
     }

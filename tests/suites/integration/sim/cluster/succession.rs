@@ -26,7 +26,7 @@ fn one_cluster_serves_after_many_recoveries() {
         "the old cluster outlived a recovery that does not succeed it",
         // Every refusal of the decision, and the waits of a member without data.
         "--force-new-cluster: the cluster still has a leader",
-        "recover, but the cluster still has a leader",
+        "restored, but the cluster still has a leader",
         "an earlier start found",
         "cannot check that its old cluster is down",
         "etcdutl was interrupted",
