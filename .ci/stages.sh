@@ -130,7 +130,7 @@ stage_test_build() {
   cargo test --locked --no-run "${test_targets[@]}" 2>&1 | tee "$work/test-build"
   [[ $tier != quick ]] || return 0
   # A stage in the lane `spare` must not run Cargo: it would hold this build's lock while it waits for the CPU.
-  executable=$(grep -o 'target/debug/deps/integration-[0-9a-f]*' "$work/test-build")
+  executable=$(grep -o 'target/debug/[^ ]*/integration-[0-9a-f]*' "$work/test-build")
   install -D "$executable" "$tool/integration"
 }
 
@@ -146,7 +146,7 @@ stage_clippy() {
   # With the test build's macros and build scripts, it does not compile those or the C libraries again.
   if [[ ! -d $cache/check ]]; then
     mkdir -p "$cache/check"
-    (cd target && cp --archive --parents debug/{.fingerprint,build,deps/lib*} "$cache/check")
+    (cd target && cp --archive --parents debug/build "$cache/check")
   fi
   CARGO_TARGET_DIR=$cache/check cargo clippy --workspace --all-targets --locked -- -D warnings
 }

@@ -2,4 +2,4 @@
 // it may name belong to the system's libc, and would be loaded beside this one.
 #include <nss.h>
 
-__attribute__((constructor)) static void look_up_names_alone(void) { __nss_configure_lookup("hosts", "files dns"); }
+[[gnu::constructor]] static void look_up_names_alone() { __nss_configure_lookup("hosts", "files dns"); }

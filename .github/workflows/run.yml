@@ -28,7 +28,7 @@ jobs:
       QUORATE_MAY_LACK: cgroup ipv6
     # The tests compare with Debian's etcd 3.5, and create namespaces, loop devices and cgroups.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
@@ -40,12 +40,16 @@ jobs:
           cache-dependency-path: tests/**/go.sum
       - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
       - name: Prepare the container
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -q && apt-get install -q -y python3-venv
+          apt-get update -q
+          # Debian's are too old. Its GCC stays: conda-forge's adds an RPATH, with which a static binary crashes.
+          micromamba create --quiet --yes --prefix /opt/tools --channel conda-forge "python=$(cat .python-version)" openjdk=25
+          ln -s /opt/tools/bin/python3 /usr/local/bin/
+          echo /opt/tools/lib/jvm/bin >>"$GITHUB_PATH"
       # No other run could read a tag's cache, and the shipped files should not come from one.
       - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
         if: inputs.part == ''

@@ -105,7 +105,7 @@ func (s *driveServer) handle(request []byte) {
 			MaxBackground: 1024, CongestionThreshold: 1024, MaxWrite: maxTransfer, MaxPages: uint16(maxTransfer / unix.Getpagesize()),
 		}))
 	case opGetattr:
-		reply(encode(fuse.AttrOut{AttrValid: 3600, Attr: fuse.Attr{Ino: fuse.FUSE_ROOT_ID, Size: s.size, Mode: unix.S_IFREG | 0o600, Nlink: 1}}))
+		reply(encode(fuse.AttrOut{AttrValid: 3600, Ino: fuse.FUSE_ROOT_ID, Size: s.size, Mode: unix.S_IFREG | 0o600, Nlink: 1}))
 	case opStatfs:
 		// The loop device discards only if it knows the block size.
 		reply(encode(fuse.StatfsOut{Bsize: 4096}))

@@ -17,7 +17,7 @@ const VERSION: u64 = 1;
 
 /// Stands for a prefix where no key may be named.
 pub fn id(prefix: &[u8]) -> String {
-    format!("id-{:.16x}", Sha256::digest(prefix))
+    format!("id-{}", hex::encode(&Sha256::digest(prefix)[..8]))
 }
 
 /// The limits of one prefix. At least one is set, and none is 0.
@@ -157,6 +157,12 @@ mod tests {
 
     /// Released: every later release has to read this.
     const VERSION_1: &str = r#"{"version":1,"quotas":[{"prefix":"/a\n/","bytes":100,"keys":5},{"prefixBase64":"/w==","keys":1,"warn":true}]}"#;
+
+    /// Metrics and the doctor show it.
+    #[test]
+    fn an_id_is_the_start_of_the_prefixes_sha256() {
+        assert_eq!(id(b"/a/"), "id-8290412f79ac2bb6");
+    }
 
     #[test]
     fn version_1_round_trips() {

@@ -30,11 +30,11 @@ fn open(path: &Path) -> io::Result<(File, bool)> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     // With read access, a named pipe opens without a reader, and keeps its data while the reader restarts.
     let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
-    let (metadata, mut last) = (file.metadata()?, [b'\n']);
+    let (metadata, mut last) = (file.metadata()?, *b"\n");
     if metadata.is_file() && metadata.len() > 0 {
         file.read_at(&mut last, metadata.len() - 1)?;
     }
-    Ok((file, last != [b'\n']))
+    Ok((file, last != *b"\n"))
 }
 
 /// The length of the complete lines at the start of `text`.
@@ -62,7 +62,7 @@ impl Drop for Output {
 
 impl Output {
     pub(crate) fn open(name: &str, rotation: Rotation) -> io::Result<Output> {
-        let path = Some(PathBuf::from(name)).filter(|_| !["stdout", "-", "/dev/stdout"].contains(&name));
+        let path = (!["stdout", "-", "/dev/stdout"].contains(&name)).then(|| PathBuf::from(name));
         let (file, is_torn) = match &path {
             Some(path) => open(path)?,
             None => (io::stdout().as_fd().try_clone_to_owned()?.into(), false),

@@ -389,8 +389,8 @@ pub(crate) fn encode(ids: &[PageId], body: &mut [u8]) -> u16 {
             (0xFFFF, 8)
         }
     };
-    for (slot, id) in body[first..].chunks_exact_mut(8).zip(ids) {
-        slot.copy_from_slice(&id.to_le_bytes());
+    for (slot, id) in body[first..].as_chunks_mut().0.iter_mut().zip(ids) {
+        *slot = id.to_le_bytes();
     }
     count
 }
@@ -478,7 +478,7 @@ mod tests {
             let header = encode(&ids, &mut body);
             assert_eq!(header == 0xFFFF, count >= 0xFFFF);
             let first = if header == 0xFFFF { 8 } else { 0 };
-            let read: Vec<u64> = body[first..].chunks_exact(8).map(|id| u64_at(id, 0)).collect();
+            let read: Vec<u64> = body[first..].as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
             assert_eq!(read, ids);
         }
     }

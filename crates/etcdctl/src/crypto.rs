@@ -11,6 +11,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 
 pub(crate) fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "it lacks post-quantum groups, and those come from aws-lc")]
     let (mut provider, seeded_by_kernel) = (aws_lc_rs::default_provider(), ring::default_provider());
     for group in &mut provider.kx_groups {
         let same = seeded_by_kernel.kx_groups.iter().find(|other| other.name() == group.name());

@@ -253,10 +253,10 @@ impl PartFile {
         }
         // Replace the target of a symbolic link, not the link.
         let is_link = std::fs::symlink_metadata(final_path).is_ok_and(|found| found.is_symlink());
-        let final_path = Some(final_path)
-            .filter(|_| is_link)
-            .and_then(|final_path| final_path.canonicalize().ok())
-            .unwrap_or_else(|| final_path.to_owned());
+        let final_path = match final_path.canonicalize() {
+            Ok(target) if is_link => target,
+            _ => final_path.to_owned(),
+        };
         let path = PathBuf::from([final_path.as_os_str(), OsStr::new(".part")].into_iter().collect::<OsString>());
         open(path, Some(final_path), File::options().create(true).truncate(true).mode(0o600))
     }

@@ -213,7 +213,7 @@ async fn read_requests(
         let Some(to_call) = values.take() else { continue };
         let is_sent =
             to_call.send(Ok(value)).await.is_ok() && to_call.send(Ok(Bytes::from_static(b"\n"))).await.is_ok();
-        values = Some(to_call).filter(|_| is_sent && is_client_streaming);
+        values = (is_sent && is_client_streaming).then_some(to_call);
     }
 }
 

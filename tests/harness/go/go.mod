@@ -1,4 +1,4 @@
 // A separate module without dependencies, so that it does not raise the versions that tests/suites/kubernetes pins.
 module quorate/tests/harness
 
-go 1.26.0
+go 1.27.0

@@ -115,9 +115,9 @@ async fn a_database_copy_restores_a_lost_cluster() {
         cluster.put(number % 3, &format!("key {number}"), "old").await;
     }
     cluster.wait_for_convergence().await;
-    for index in 0..3 {
+    for member in &mut cluster.members {
         // A clean shutdown commits everything to the database.
-        cluster.members[index].take().unwrap().terminate();
+        member.take().unwrap().terminate();
     }
     let copy = dir.path().join("copy.db");
     fs::copy(cluster.specs[0].data.join("member/snap/db"), &copy).unwrap();
@@ -164,8 +164,8 @@ async fn an_empty_member_does_not_take_a_restored_cluster_for_a_new_one() {
     ];
     let mut cluster = Cluster::start_with(dir.path(), None, &flags);
     cluster.put(0, "key", "old").await;
-    for index in 0..3 {
-        cluster.members[index].take().unwrap().terminate();
+    for member in &mut cluster.members {
+        member.take().unwrap().terminate();
     }
     let copy = dir.path().join("copy.db");
     fs::copy(cluster.specs[0].data.join("member/snap/db"), &copy).unwrap();

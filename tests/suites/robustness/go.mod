@@ -4,6 +4,6 @@
 //	go list -mod=mod -test -deps go.etcd.io/etcd/tests/v3/robustness
 module quorate/tests/robustness
 
-go 1.26.0
+go 1.27.0
 
 require go.etcd.io/etcd/tests/v3 v3.7.4

@@ -357,6 +357,6 @@ proptest! {
             None => parsed["key"].as_str().unwrap().into(),
         };
         prop_assert_eq!(&recovered, &key[..key.len().min(MAX_TEXT_BYTES)]);
-        prop_assert_eq!(parsed["key_length"].as_u64(), Some(key.len() as u64).filter(|_| key.len() > MAX_TEXT_BYTES));
+        prop_assert_eq!(parsed["key_length"].as_u64(), (key.len() > MAX_TEXT_BYTES).then_some(key.len() as u64));
     }
 }

@@ -88,7 +88,8 @@ impl Frame {
     /// The added entries and their outlines. In version 1, those are empty, and so are the lengths.
     pub(crate) fn added(&self) -> impl Iterator<Item = (Entry, &[u8])> {
         let (mut lengths, mut outlines) = (self.lengths.iter().copied(), &self.outlines[..]);
-        self.added.chunks_exact(ENTRY_BYTES).map(move |mut bytes| {
+        self.added.as_chunks::<ENTRY_BYTES>().0.iter().map(move |bytes| {
+            let mut bytes = &bytes[..];
             let entry = Entry {
                 position: decode_position(&mut bytes),
                 record: bytes.get_u32_le(),
@@ -103,15 +104,15 @@ impl Frame {
     }
 
     pub(crate) fn deleted(&self) -> impl Iterator<Item = Position> {
-        self.deleted
-            .chunks_exact(POSITION_BYTES)
-            .map(|mut bytes| decode_position(&mut bytes))
+        let (positions, _) = self.deleted.as_chunks::<POSITION_BYTES>();
+        positions.iter().map(|bytes| decode_position(&mut &bytes[..]))
     }
 
     pub(crate) fn change_pages(&self, used: &mut bolt::UsedPages) {
         for (runs, is_used) in [(&self.freed, false), (&self.allocated, true)] {
-            runs.chunks_exact(2)
-                .for_each(|run| used.set(run[0]..run[0].saturating_add(run[1]), is_used));
+            for &[first, count] in runs.as_chunks().0 {
+                used.set(first..first.saturating_add(count), is_used);
+            }
         }
     }
 }

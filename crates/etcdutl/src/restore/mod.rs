@@ -313,7 +313,7 @@ impl Snapshot {
         Ok(Snapshot {
             file,
             database_len: before_hash,
-            hash: Some(hash).filter(|_| !restore.skip_hash_check),
+            hash: (!restore.skip_hash_check).then_some(hash),
         })
     }
 

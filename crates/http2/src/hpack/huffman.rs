@@ -134,12 +134,8 @@ fn next_symbol(window: u64) -> (u16, u8) {
         return (u16::from(symbol), len);
     }
     let high = window >> 32;
-    for len in FAST_BITS + 1..MAX_CODE_BITS {
-        if high < TABLES.limit[len] {
-            return symbol_at(high, len);
-        }
-    }
-    symbol_at(high, MAX_CODE_BITS)
+    let len = (FAST_BITS + 1..MAX_CODE_BITS).find(|&len| high < TABLES.limit[len]);
+    symbol_at(high, len.unwrap_or(MAX_CODE_BITS))
 }
 
 fn symbol_at(high: u64, len: usize) -> (u16, u8) {

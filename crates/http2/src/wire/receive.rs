@@ -252,7 +252,7 @@ impl<T> Wire<T> {
             self.charge_overhead(10)?;
         }
         self.settings_seen = true;
-        for entry in payload.chunks_exact(6) {
+        for entry in payload.as_chunks::<6>().0 {
             self.apply_setting(u16::from_be_bytes([entry[0], entry[1]]), frame::read_u32(&entry[2..]))?;
         }
         frame::put_settings_ack(self.out.buffer());

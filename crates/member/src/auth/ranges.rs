@@ -92,7 +92,7 @@ mod tests {
 
     /// All keys of one or two letters from "abc", sorted.
     fn universe() -> Vec<Vec<u8>> {
-        let letters = [b'a', b'b', b'c'];
+        let letters = b"abc";
         let pairs = letters.iter().flat_map(|one| letters.iter().map(move |two| vec![*one, *two]));
         let keys: BTreeSet<Vec<u8>> = letters.iter().map(|one| vec![*one]).chain(pairs).collect();
         keys.into_iter().collect()

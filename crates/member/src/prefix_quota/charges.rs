@@ -46,7 +46,7 @@ impl Charge {
 
 /// Sorted by the number of the quota.
 #[derive(Default)]
-pub(super) struct Charges(pub SmallVec<[(usize, Charge); 2]>);
+pub(super) struct Charges(pub SmallVec<(usize, Charge), 2>);
 
 impl Charges {
     fn add(&mut self, quotas: impl Iterator<Item = usize>, charge: Charge) {

@@ -45,7 +45,7 @@ pub struct Ticket {
     wake: Wake,
     /// It has waited for half of its time, and now goes before later writes of any size.
     pub is_overdue: bool,
-    queued_in: SmallVec<[(Arc<QuotaTable>, usize); 1]>,
+    queued_in: SmallVec<(Arc<QuotaTable>, usize), 1>,
 }
 
 fn lane(amounts: [u64; 2]) -> usize {

@@ -78,7 +78,7 @@ pub struct Reservation {
     /// `None` if nothing is reserved.
     table: Option<Arc<QuotaTable>>,
     /// Per quota and [`Resource`].
-    amounts: SmallVec<[(usize, [u64; 2]); 1]>,
+    amounts: SmallVec<(usize, [u64; 2]), 1>,
 }
 
 impl Drop for Reservation {
@@ -189,7 +189,7 @@ fn decide(
     };
     let (mut warnings, mut must_wait) = (Vec::new(), false);
     // All stay locked until the verdict, so that a write that has to wait reserves nothing. Their order is fixed.
-    let mut flights = SmallVec::<[_; 2]>::new();
+    let mut flights = SmallVec::<_, 2>::new();
     for (quota, charge) in charges.0 {
         let account = &table.accounts[quota];
         // Before the usage is read: a write that has released its reservation is then part of the usage.

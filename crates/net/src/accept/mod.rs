@@ -226,6 +226,7 @@ impl Admission {
         Ok(is_detected.then_some((stream, tls.is_some(), identity)))
     }
 
+    #[expect(clippy::result_large_err, reason = "it is returned once per connection")]
     async fn accept_tls(
         &self,
         tls: &ServerTls,

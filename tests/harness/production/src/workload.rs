@@ -104,7 +104,7 @@ impl Workload {
         self.tasks.spawn(async move {
             let mut ticks = tokio::time::interval(period);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            for round in 0.. {
+            for round in 0..usize::MAX {
                 ticks.tick().await;
                 if let Err(failure) = step(state.clone(), round).await {
                     state.report.lock().failures.push(failure);

@@ -237,11 +237,11 @@ fn reset_for(packet: &[u8], port: u16) -> Option<Vec<u8>> {
 
 /// RFC 1071, for an even number of bytes.
 fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let add = |sum: u16, word: &[u8]| {
-        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([word[0], word[1]]));
+    let add = |sum: u16, word: &[u8; 2]| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
         sum + u16::from(carry)
     };
-    (!bytes.chunks_exact(2).fold(0, add)).to_be_bytes()
+    (!bytes.as_chunks().0.iter().fold(0, add)).to_be_bytes()
 }
 
 /// Creates the host's TUN device in its namespace. Packets that the host sends are read from the returned file.

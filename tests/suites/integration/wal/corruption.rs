@@ -221,7 +221,7 @@ fn bit_flip_never_loses_data_silently() {
         };
         let batch = WalBatch {
             entries: std::slice::from_ref(&entry),
-            hard_state: Some(&state).filter(|_| index % 3 > 0),
+            hard_state: (index % 3 > 0).then_some(&state),
         };
         writer.append(&batch).unwrap();
     }

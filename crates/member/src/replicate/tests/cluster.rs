@@ -1,6 +1,5 @@
 //! Clusters of replicators with a fake WAL, network and clock: agreement, reads and leadership transfers.
 
-use prost::Message as _;
 use raft::Storage;
 
 use super::*;
