@@ -33,7 +33,7 @@ def _command() -> str:
 
 @dataclass
 class Member:
-    cluster: "Cluster"
+    cluster: Cluster
     index: int
     name: str
     client_url: str

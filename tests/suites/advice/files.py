@@ -13,20 +13,20 @@ class File:
     size: int
 
     @staticmethod
-    def of(data: bytes, size: int = 0) -> "File":
+    def of(data: bytes, size: int = 0) -> File:
         return File(data.rstrip(b"\0"), max(size, len(data)))
 
     def read(self, offset: int, length: int) -> bytes:
         """The result is short at the end of the file."""
         return self.data[offset : offset + length].ljust(min(length, self.size - offset), b"\0")
 
-    def overwritten(self, offset: int, data: bytes) -> "File":
+    def overwritten(self, offset: int, data: bytes) -> File:
         return File.of(self.data[:offset].ljust(offset, b"\0") + data + self.data[offset + len(data) :], self.size)
 
-    def flipped(self, offset: int) -> "File":
+    def flipped(self, offset: int) -> File:
         return self.overwritten(offset, bytes([self.read(offset, 1)[0] ^ 0x10]))
 
-    def truncated(self, size: int) -> "File":
+    def truncated(self, size: int) -> File:
         return File.of(self.data[:size], size)
 
 
