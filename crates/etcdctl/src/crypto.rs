@@ -13,10 +13,10 @@ use rustls::sign::SigningKey;
 pub(crate) fn provider() -> CryptoProvider {
     #[expect(deprecated, reason = "it lacks post-quantum groups, and those come from aws-lc")]
     let (mut provider, seeded_by_kernel) = (aws_lc_rs::default_provider(), ring::default_provider());
-    for group in &mut provider.kx_groups {
-        let same = seeded_by_kernel.kx_groups.iter().find(|other| other.name() == group.name());
-        *group = same.copied().unwrap_or(*group);
-    }
+    // The first group gets a key share at once. The post-quantum one is used only if a server insists.
+    let of_ring = [ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    provider.kx_groups.retain(|group| of_ring.iter().all(|other| other.name() != group.name()));
+    provider.kx_groups.splice(..0, of_ring);
     CryptoProvider {
         secure_random: seeded_by_kernel.secure_random,
         key_provider: &KeyLoader,
@@ -41,8 +41,10 @@ mod tests {
     #[test]
     fn first_key_share_uses_ring_and_all_groups_remain() {
         let (ours, default) = (provider(), aws_lc_rs::default_provider());
-        let names = |provider: &CryptoProvider| provider.kx_groups.iter().map(|group| group.name()).collect::<Vec<_>>();
-        assert_eq!(names(&ours), names(&default));
+        assert_eq!(ours.kx_groups.len(), default.kx_groups.len());
+        for group in default.kx_groups {
+            assert!(ours.kx_groups.iter().any(|it| it.name() == group.name()), "{group:?}");
+        }
         assert!(std::ptr::addr_eq(ours.kx_groups[0], ring::kx_group::X25519));
     }
 }
