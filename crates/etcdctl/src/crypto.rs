@@ -15,7 +15,9 @@ pub(crate) fn provider() -> CryptoProvider {
     let (mut provider, seeded_by_kernel) = (aws_lc_rs::default_provider(), ring::default_provider());
     // The first group gets a key share at once. The post-quantum one is used only if a server insists.
     let of_ring = [ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    provider.kx_groups.retain(|group| of_ring.iter().all(|other| other.name() != group.name()));
+    provider
+        .kx_groups
+        .retain(|group| of_ring.iter().all(|other| other.name() != group.name()));
     provider.kx_groups.splice(..0, of_ring);
     CryptoProvider {
         secure_random: seeded_by_kernel.secure_random,

@@ -275,6 +275,46 @@ async fn restoring_one_snapshot_again_repeats_no_revision() {
 }
 
 #[tokio::test]
+async fn two_recoveries_are_undone_from_the_last_to_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let restore = hosts.save();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "newest").await;
+    hosts.stop([0]);
+    let first = hosts.run(0, &restore).unwrap();
+    hosts.run(0, &format!("{restore} --bump-revision=5")).unwrap();
+
+    let refusal = hosts.run(0, printed(&first, "--undo")).unwrap_err();
+    let report = hosts.run(0, printed(&refusal, "--undo")).unwrap();
+    assert_eq!(printed(&report, "--undo"), printed(&first, "--undo"));
+    assert!(!hosts.run(0, printed(&report, "--undo")).unwrap().contains("--undo"));
+    hosts.cluster.restart(0);
+    assert_eq!(hosts.value(0).await, "newest");
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_restore_after_an_unfinished_rejoin_repeats_no_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    let restore = hosts.save();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "newer").await;
+    hosts.stop(0..3);
+    let report = hosts.run(0, &restore).unwrap();
+    assert!(printed(&report, "rejoin").contains("--discard-newer"));
+    hosts.run(1, printed(&report, "rejoin")).unwrap();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "lost").await;
+    let issued = hosts.revision(0).await;
+    hosts.stop([0]);
+    hosts.run(1, &restore).unwrap();
+    hosts.cluster.restart(1);
+    assert!(hosts.revision(1).await > issued);
+}
+
+#[tokio::test]
 async fn another_snapshot_at_the_same_path_is_restored() {
     let dir = tempfile::tempdir().unwrap();
     let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
@@ -530,5 +570,20 @@ async fn needs_mount_the_files_stay_on_their_volumes_and_get_the_members_owner()
         hosts.data(0).join("member/wal"),
     ] {
         assert_eq!(path.metadata().unwrap().uid(), USER, "{path:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn needs_mount_a_database_that_root_has_copied_does_not_decide_the_owner() {
+    const USER: u32 = 4242;
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let restore = hosts.save();
+    let member = hosts.data(0).join("member");
+    let copied = format!("chown -R {USER} {0} && chown 0 {0}/snap/db", member.display());
+    hosts.run(0, &format!("{copied} && {restore}")).unwrap();
+    for name in ["snap/db", "wal", "ticket"] {
+        assert_eq!(member.join(name).metadata().unwrap().uid(), USER, "{name}");
     }
 }

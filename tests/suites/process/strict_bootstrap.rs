@@ -148,11 +148,9 @@ async fn two_of_three_found_a_cluster_only_by_the_printed_flag_and_the_third_joi
 }
 
 /// kubeadm's first member keeps its flags while the cluster grows.
-#[tokio::test]
-#[ignore = "long"]
-async fn an_emptied_founder_stops_when_its_cluster_returns() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = strict(dir.path(), &[1, 2, 3]);
+/// The first member lists only itself.
+async fn grown_from_one(dir: &std::path::Path) -> Cluster {
+    let mut cluster = strict(dir, &[1, 2, 3]);
     cluster.add_flags(0, &["--strict-reconfig-check=false"]);
     cluster.restart(0);
     cluster.put(0, "key", "value").await;
@@ -166,6 +164,29 @@ async fn an_emptied_founder_stops_when_its_cluster_returns() {
         wait_for_voters(&cluster, index + 1, 0).await;
     }
     cluster.wait_for_convergence().await;
+    cluster
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn an_emptied_founder_that_was_called_begins_again_only_by_the_advised_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = grown_from_one(dir.path()).await;
+    erase(&mut cluster, 0);
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "etcdctl member replace m0").await;
+    (1..3).for_each(|index| cluster.kill(index));
+    wait_for_line(&cluster, 0, "restart this member while they are down").await;
+    cluster.kill(0);
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "key", false).await, None);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn an_emptied_founder_stops_when_its_cluster_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = grown_from_one(dir.path()).await;
     (1..3).for_each(|index| cluster.kill(index));
     erase(&mut cluster, 0);
     cluster.restart(0);

@@ -77,9 +77,11 @@ pub(crate) fn recover(
         .chain([config.db_path()])
         .filter_map(|path| restore::revision_of(disk, &path));
     let highest = stored.chain(records.iter().map(|record| record.revision)).max().unwrap_or(0);
-    // The recovery that has superseded this member has issued revisions that no file here shows.
+    // A recovery that has superseded this member, or that it was to rejoin without a first revision, has issued revisions
+    // that no file here shows.
     let is_superseded = found.as_ref().is_ok_and(|found| found.overview.is_superseded);
-    let unseen = if is_superseded { lifecycle::REVISION_BUMP } else { 0 };
+    let has_unseen = is_superseded || records.iter().any(|record| record.revision == 0);
+    let unseen = if has_unseen { lifecycle::REVISION_BUMP } else { 0 };
     let in_place = InPlace {
         name: config.name.clone(),
         peer_urls: config.peer_urls.clone(),

@@ -137,7 +137,7 @@ impl Settings {
 
     /// The user and the group that run the member, if anything shows them.
     pub(super) fn owner(&self) -> Option<(u32, u32)> {
-        let of = |path: PathBuf| std::fs::metadata(path).ok().map(|found| (found.uid(), found.gid()));
+        let of = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.uid(), found.gid()));
         let id = |option| {
             let printed = Command::new("id").args([option, "etcd"]).output().ok()?.stdout;
             String::from_utf8(printed).ok()?.trim().parse().ok()
@@ -145,11 +145,13 @@ impl Settings {
         // A new volume belongs to root.
         let of_package = || self.sources.is_package().then(|| id("-u").zip(id("-g")))?;
         let config = &self.member;
-        let dirs = [config.wal_dir(), config.data_dir.clone()].into_iter();
-        let of_directories = || {
-            let own = dirs.filter_map(of).max().filter(|(user, _)| *user != 0);
-            own.or_else(|| of(config.data_dir.parent()?.to_owned()))
-        };
-        of(config.db_path()).or_else(of_package).or_else(of_directories)
+        let not_root =
+            |paths: &[PathBuf]| paths.iter().filter_map(|path| of(path)).max().filter(|(user, _)| *user != 0);
+        // So does a database that an operator has copied into place.
+        not_root(&[config.db_path(), config.snap_dir(), config.wal_dir()])
+            .or_else(of_package)
+            .or_else(|| of(&config.db_path()))
+            .or_else(|| not_root(std::slice::from_ref(&config.data_dir)))
+            .or_else(|| of(config.data_dir.parent()?))
     }
 }

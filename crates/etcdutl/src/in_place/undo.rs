@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::ClusterId;
 use futures_util::future::join_all;
+use lifecycle::Remedy;
 use net::{Call, Client};
 use world::DynDisk;
 
@@ -19,7 +20,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Returns the report for the operator.
 ///
 /// # Errors
-/// This member or the recovered cluster is running, or this host has no files from before that recovery.
+/// This member or the recovered cluster is running, this host has no files from before that recovery, or a later one
+/// has to be undone first.
 pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Result<String, Failure> {
     let settings = Settings::read(sources)?;
     let mut host = Host::open(disk, &settings)?;
@@ -27,12 +29,21 @@ pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Res
     let (recoveries, undone): (Vec<&Record>, Vec<&Record>) = records.iter().partition(|it| it.installed == STAGED);
     let Some(recovery) = recoveries.iter().find(|record| record.cluster == cluster.0) else {
         if let Some(earlier) = undone.iter().find(|record| record.cluster == cluster.0) {
-            return Ok(earlier.report.clone());
+            return Ok(format!("{}{}", earlier.report, host.next_step()?));
         }
         let known: Vec<String> = recoveries.iter().map(|record| ClusterId(record.cluster).to_string()).collect();
         return Err(Failure::new(format!("this host has no files from before the recovery {cluster}"))
             .advise(format!("The recoveries that can be undone here: [{}]", known.join(", "))));
     };
+    // Otherwise a later undo would bring back the files that this one is to discard.
+    if let Some(later) = host.recovery()?.filter(|later| *later != cluster) {
+        let text = format!("the recovery {later} has replaced the files of {cluster} on this host");
+        return Err(Failure::new(text).advise(format!(
+            "Nothing was changed. Undo that one first, and repeat this command:\n  {}{}",
+            Remedy::Undo(later),
+            sources.words()
+        )));
+    }
     // The undo on another host would take a held port for a member that does not respond.
     host.ports.clear();
     // Its members may have changed, and a later recovery may have replaced it.
@@ -45,20 +56,43 @@ pub(crate) fn undo(disk: &DynDisk, sources: &Sources, cluster: ClusterId) -> Res
     check_down(&settings, &urls, &[Some(cluster), host.cluster()])?;
     host.ports = settings.exclude_member(disk)?;
     let kept = host.sets.unused_name(UNDONE);
-    host.exchange(Record {
+    let report = host.exchange(Record {
         installed: recovery.kept.clone(),
         report: format!(
-            "{} has its files from before the recovery {cluster} again. The recovered ones are in {}.\n{} Restart all \
-             clients too: the revision has gone back, so their watches would miss changes.\n",
+            "{} has its files from before the recovery {cluster} again. The recovered ones are in {}.\n",
             settings.member.name,
-            host.places(&kept),
-            host.start_advice()
+            host.places(&kept)
         ),
         kept,
         cluster: cluster.0,
         revision: recovery.revision,
         ..Record::default()
-    })
+    })?;
+    Ok(report + &host.next_step()?)
+}
+
+impl Host<'_> {
+    /// The recovery from which the member's files come, if it can be undone.
+    fn recovery(&self) -> Result<Option<ClusterId>, Failure> {
+        let records = self.sets.records()?;
+        let is_recorded = |id: &ClusterId| records.iter().any(|it| it.installed == STAGED && it.cluster == id.0);
+        Ok(self.cluster().filter(is_recorded))
+    }
+
+    fn next_step(&self) -> Result<String, Failure> {
+        let earlier = self.recovery()?.map_or_else(String::new, |earlier| {
+            format!(
+                "This member now has the files of another recovery, {earlier}, and would stop the members that that one has \
+                 replaced. To return to their cluster, undo it too before you start:\n  {}{}\n",
+                Remedy::Undo(earlier),
+                self.settings.sources.words()
+            )
+        });
+        Ok(format!(
+            "{earlier}{} Restart all clients too: the revision has gone back, so their watches would miss changes.\n",
+            self.start_advice()
+        ))
+    }
 }
 
 /// Fails if a member of one of these clusters may run at one of the URLs.

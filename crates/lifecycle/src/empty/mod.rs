@@ -146,7 +146,7 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
             "no running cluster responds, and these members may have data: {}; start them, or check the peer URLs and \
              peer certificates. {}",
             silent.join(", "),
-            without_them(config)
+            without_them(config, &silent)
         )
     } else if !clusters.clone().all(is_ours) {
         "the other members form a cluster with another --initial-cluster or --initial-cluster-token".to_owned()
@@ -159,8 +159,11 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     })
 }
 
-fn without_them(config: &Config) -> &'static str {
-    if config.auto_join {
+fn without_them(config: &Config, silent: &[&str]) -> &'static str {
+    if config.initial_cluster.iter().all(|(name, _)| !silent.contains(&&name[..])) {
+        // Only this process remembers who has called it.
+        "Only to begin a new, empty cluster: restart this member while they are down"
+    } else if config.auto_join {
         "Only if they have never run and cannot start: remove them from --initial-cluster on all members"
     } else {
         "Only if they have never run and cannot start: start the other members once with --strict-bootstrap=false, or \
