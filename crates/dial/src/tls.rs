@@ -9,7 +9,7 @@ use tokio_rustls::rustls;
 
 pub use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
 
 pub use errors::{CertificateFault, NameRejected, io_reason};
@@ -57,15 +57,7 @@ impl TlsFiles {
     /// # Errors
     /// A file cannot be read or is invalid.
     pub fn config(&self) -> Result<ClientConfig, FileError> {
-        self.config_with(aws_lc_rs::default_provider())
-    }
-
-    /// Like [`TlsFiles::config`], with another crypto provider.
-    ///
-    /// # Errors
-    /// A file cannot be read or is invalid.
-    pub fn config_with(&self, provider: CryptoProvider) -> Result<ClientConfig, FileError> {
-        let (keys, provider) = (provider.key_provider, Arc::new(provider));
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier: Arc<dyn ServerCertVerifier> = match self.trust_anybody {
             true => Arc::new(InsecureServerVerifier::new(algorithms)),
@@ -79,7 +71,7 @@ impl TlsFiles {
         if self.cert.is_empty() && self.key.is_empty() {
             return Ok(builder.with_no_client_auth());
         }
-        let pair = reloading::ReloadingPair::read(&self.cert, &self.key, keys)?;
+        let pair = reloading::ReloadingPair::read(&self.cert, &self.key)?;
         Ok(builder.with_client_cert_resolver(Arc::new(pair)))
     }
 }

@@ -13,7 +13,6 @@ mod check;
 mod cluster;
 mod commands;
 mod concurrency;
-mod crypto;
 mod diagnose;
 mod dialler;
 mod endpoint;

@@ -204,9 +204,7 @@ impl Settings {
                 let config = match config.get() {
                     Some(config) => config.clone(),
                     None => {
-                        let read = files
-                            .config_with(crate::crypto::provider())
-                            .map_err(|error| Exit::arguments(file_error_text(&error)))?;
+                        let read = files.config().map_err(|error| Exit::arguments(file_error_text(&error)))?;
                         config.get_or_init(|| read).clone()
                     }
                 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_rustls::rustls;
 
 use rustls::SignatureAlgorithm;
-use rustls::crypto::KeyProvider;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use x509::pem::{self, Block};
@@ -13,9 +13,9 @@ use x509::{Certificate, KeyKind};
 
 use super::{FileError, read};
 
-pub(super) fn read_pair(cert_file: &str, key_file: &str, keys: &dyn KeyProvider) -> Result<CertifiedKey, FileError> {
+pub(super) fn read_pair(cert_file: &str, key_file: &str) -> Result<CertifiedKey, FileError> {
     let (cert, key) = (read(cert_file)?, read(key_file)?);
-    parse_key_pair(&cert, &key, keys).map_err(|error| {
+    parse_key_pair(&cert, &key).map_err(|error| {
         let text = error.text;
         FileError::Content(match error.source {
             ErrorSource::Certificate => format!("{text} ({cert_file})"),
@@ -47,14 +47,14 @@ impl ErrorSource {
     }
 }
 
-fn parse_key_pair(cert: &[u8], key: &[u8], keys: &dyn KeyProvider) -> Result<CertifiedKey, KeyPairError> {
+fn parse_key_pair(cert: &[u8], key: &[u8]) -> Result<CertifiedKey, KeyPairError> {
     let chain = chain(cert)?;
     let block = key_block(key)?;
     let certificate = Certificate::read(&chain[0]).map_err(|cause| KeyPairError {
         source: ErrorSource::Certificate,
         text: cause.to_string(),
     })?;
-    let key = private_key(&block, &certificate, keys)?;
+    let key = private_key(&block, &certificate)?;
     let is_match = match (certificate.key_kind(), key.algorithm()) {
         (KeyKind::Rsa(_), SignatureAlgorithm::RSA)
         | (KeyKind::Ecdsa(_), SignatureAlgorithm::ECDSA)
@@ -137,18 +137,14 @@ fn non_pem_prefix(file: &[u8]) -> Option<&'static str> {
 }
 
 /// Tools disagree on labels, so every key format is tried regardless of the label.
-fn private_key(
-    block: &Block,
-    certificate: &Certificate,
-    keys: &dyn KeyProvider,
-) -> Result<Arc<dyn SigningKey>, KeyPairError> {
+fn private_key(block: &Block, certificate: &Certificate) -> Result<Arc<dyn SigningKey>, KeyPairError> {
     let der = || block.content.clone();
     let forms = [
         PrivateKeyDer::Pkcs1(der().into()),
         PrivateKeyDer::Pkcs8(der().into()),
         PrivateKeyDer::Sec1(der().into()),
     ];
-    let found = forms.into_iter().find_map(|form| keys.load_private_key(form).ok());
+    let found = forms.into_iter().find_map(|form| any_supported_type(&form).ok());
     found.ok_or_else(|| {
         ErrorSource::Key.error(match certificate.key_kind() {
             _ if block.is_encrypted() => "failed to parse private key: it is encrypted".to_owned(),
@@ -177,14 +173,10 @@ mod tests {
         let mut mismatches = Vec::new();
         for case in pairs {
             let bytes = |name: &str| STANDARD.decode(case[name].as_str().unwrap()).unwrap();
-            let ours = parse_key_pair(
-                &bytes("certificate"),
-                &bytes("key"),
-                tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().key_provider,
-            )
-            .map_err(|error| error.text)
-            .err()
-            .unwrap_or_default();
+            let ours = parse_key_pair(&bytes("certificate"), &bytes("key"))
+                .map_err(|error| error.text)
+                .err()
+                .unwrap_or_default();
             let theirs = case["refusal"].as_str().unwrap();
             if ours.is_empty() != theirs.is_empty() || !ours.starts_with(theirs) {
                 mismatches.push(format!("{}: Go {theirs:?}, ours {ours:?}", case["name"]));

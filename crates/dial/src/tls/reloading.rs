@@ -7,7 +7,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio_rustls::rustls::SignatureScheme;
 use tokio_rustls::rustls::client::ResolvesClientCert;
-use tokio_rustls::rustls::crypto::KeyProvider;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::FileError;
@@ -38,7 +37,6 @@ impl FileStamp {
 pub struct ReloadingPair {
     pub cert_file: String,
     pub key_file: String,
-    keys: &'static dyn KeyProvider,
     /// A pipe can be read only once, and opening it again could block.
     is_from_pipe: bool,
     loaded: Mutex<Loaded>,
@@ -53,13 +51,12 @@ struct Loaded {
 impl ReloadingPair {
     /// # Errors
     /// See [`super::read_pair`].
-    pub fn read(cert_file: &str, key_file: &str, keys: &'static dyn KeyProvider) -> Result<ReloadingPair, FileError> {
+    pub fn read(cert_file: &str, key_file: &str) -> Result<ReloadingPair, FileError> {
         let stamps = [cert_file, key_file].map(FileStamp::of);
-        let pair = Arc::new(read_pair(cert_file, key_file, keys)?);
+        let pair = Arc::new(read_pair(cert_file, key_file)?);
         Ok(ReloadingPair {
             cert_file: cert_file.to_owned(),
             key_file: key_file.to_owned(),
-            keys,
             is_from_pipe: [cert_file, key_file].iter().any(|path| !Path::new(path).is_file()),
             loaded: Mutex::new(Loaded { stamps, pair }),
         })
@@ -74,7 +71,7 @@ impl ReloadingPair {
         let stamps = [FileStamp::of(&self.cert_file), FileStamp::of(&self.key_file)];
         let mut loaded = self.loaded.lock();
         if !self.is_from_pipe && (loaded.stamps != stamps || stamps.contains(&None)) {
-            let pair = Arc::new(read_pair(&self.cert_file, &self.key_file, self.keys)?);
+            let pair = Arc::new(read_pair(&self.cert_file, &self.key_file)?);
             *loaded = Loaded { stamps, pair };
         }
         Ok(loaded.pair.clone())

@@ -72,7 +72,7 @@ async fn write_record(name: &str, account: &Path) -> Result<(), String> {
         authorities: account.join("ca.crt").display().to_string(),
         ..TlsFiles::default()
     };
-    let tls = files.config_with(crate::crypto::provider()).map_err(|error| error.to_string())?;
+    let tls = files.config().map_err(|error| error.to_string())?;
     let request = Request::patch(format!("/api/v1/namespaces/{namespace}/configmaps/{name}?fieldManager=quorate"))
         .header(header::AUTHORIZATION, format!("Bearer {token}"))
         .header(header::CONTENT_TYPE, "application/apply-patch+yaml");

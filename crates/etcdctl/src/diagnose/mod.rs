@@ -129,8 +129,8 @@ async fn console(mut context: Context) -> Result<(), Exit> {
     };
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
     let mut secret = [0; 16];
-    let random = crate::crypto::provider().secure_random.fill(&mut secret);
-    random.map_err(|_| Exit::new(ERROR, "the kernel gave no random bytes for the token"))?;
+    aws_lc_rs::rand::fill(&mut secret)
+        .map_err(|_| Exit::new(ERROR, "the kernel gave no random bytes for the token"))?;
     let token = format!("{:032x}", u128::from_le_bytes(secret));
     print::out(format!("http://{}/{token}/\n", listener.local_addr().map_err(failed)?).as_bytes());
     print::to_stderr(

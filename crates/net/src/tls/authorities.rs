@@ -36,7 +36,7 @@ pub(super) fn reload_cas(settings: &TlsSettings, side: Side) -> Result<Authoriti
 fn lacks_own_issuer(settings: &TlsSettings, cas: &Authorities) -> bool {
     let (provider, (cert, key)) = (aws_lc_rs::default_provider(), settings.outgoing_pair());
     // A pair that cannot be read is being replaced too.
-    let Ok(own) = ReloadingPair::read(cert, key, provider.key_provider).and_then(|pair| pair.current()) else {
+    let Ok(own) = ReloadingPair::read(cert, key).and_then(|pair| pair.current()) else {
         return false;
     };
     let verifier = CertVerifier::new(cas.clone(), provider.signature_verification_algorithms, ());

@@ -4,7 +4,6 @@ use super::TlsError;
 use dial::ReloadingPair;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
@@ -16,8 +15,7 @@ pub(super) struct ReloadingCertificate(ReloadingPair);
 impl ReloadingCertificate {
     /// Reads both files.
     pub(super) fn new(cert_file: &str, key_file: &str) -> Result<Self, TlsError> {
-        let keys = aws_lc_rs::default_provider().key_provider;
-        Ok(ReloadingCertificate(ReloadingPair::read(cert_file, key_file, keys)?))
+        Ok(ReloadingCertificate(ReloadingPair::read(cert_file, key_file)?))
     }
 
     fn current_or_warn(&self, message: &str) -> Option<Arc<CertifiedKey>> {

@@ -343,3 +343,9 @@ fn an_rsa_key_needs_2048_to_8192_bits() {
         assert_eq!(verdict.is_ok(), is_accepted, "{bits} bits: {verdict:?}");
     }
 }
+
+/// `.cargo/config.toml` turns it off.
+#[test]
+fn no_process_waits_for_entropy_from_cpu_jitter() {
+    assert!(::aws_lc_rs::try_fips_cpu_jitter_entropy().is_err());
+}
