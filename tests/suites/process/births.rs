@@ -185,15 +185,11 @@ async fn a_restore_on_one_host_does_not_start_beside_the_others() {
 #[tokio::test]
 #[ignore = "long"]
 async fn old_members_stop_for_a_host_that_was_restored_without_them() {
-    for (listed, flags) in [(0, &[][..]), (0, &[FORCE]), (1, &[FORCE]), (3, &[FORCE])] {
+    for listed in [1, 3] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = stopped(dir.path(), 3).await;
-        let urls = match listed {
-            0 => vec!["http://localhost:2380".to_owned()],
-            _ => (0..listed).map(|index| peer_url(&cluster, index)).collect(),
-        };
-        restore_first(&cluster, &urls);
-        cluster.add_flags(0, flags);
+        restore_first(&cluster, &(0..listed).map(|index| peer_url(&cluster, index)).collect::<Vec<_>>());
+        cluster.add_flags(0, &[FORCE]);
         cluster.restart(0);
         cluster.put(0, "key", "restored").await;
         (1..3).for_each(|index| cluster.restart(index));

@@ -295,6 +295,22 @@ async fn two_recoveries_are_undone_from_the_last_to_the_first() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn an_undo_does_not_offer_to_undo_a_recovery_that_is_complete() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 1, &[]).await;
+    let restore = hosts.save();
+    hosts.run(0, &restore).unwrap();
+    hosts.cluster.restart(0);
+    let is_complete = async || ensure(!hosts.data(0).join("member/ticket").exists(), "it has its invitation");
+    until(is_complete, || hosts.cluster.log(0)).await;
+    hosts.stop([0]);
+    let mistake = hosts.run(0, &restore).unwrap();
+    let report = hosts.run(0, printed(&mistake, "--undo")).unwrap();
+    assert!(!report.contains("--undo"), "{report}");
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_restore_after_an_unfinished_rejoin_repeats_no_revision() {
     let dir = tempfile::tempdir().unwrap();
     let mut hosts = Hosts::start(dir.path(), 3, &[]).await;

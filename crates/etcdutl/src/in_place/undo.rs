@@ -80,10 +80,12 @@ impl Host<'_> {
     }
 
     fn next_step(&self) -> Result<String, Failure> {
-        let earlier = self.recovery()?.map_or_else(String::new, |earlier| {
+        // A recovery that all hosts have joined has no invitation any more, and is the cluster to return to.
+        let invitation = self.settings.member.ticket_file(self.disk).invitation().ok().flatten();
+        let earlier = invitation.and(self.recovery()?).map_or_else(String::new, |earlier| {
             format!(
-                "This member now has the files of another recovery, {earlier}, and would stop the members that that one has \
-                 replaced. To return to their cluster, undo it too before you start:\n  {}{}\n",
+                "These files come from the recovery {earlier}, which not all hosts have joined. Only if it was a mistake \
+                 too, undo it before you start; that gives up its writes:\n  {}{}\n",
                 Remedy::Undo(earlier),
                 self.settings.sources.words()
             )

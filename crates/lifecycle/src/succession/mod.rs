@@ -76,7 +76,7 @@ impl Observer<'_> {
         let voters: Vec<&Member> = found.members.iter().filter(|member| !member.is_learner).collect();
         let awaits_second_voter = voters.len() == 2 && voters.iter().any(|it| !it.is_started());
         let serves_without_this = (status.is_current || awaits_second_voter) && listed(self.owner.member).is_none();
-        if !(self.is_fellow_voter(&suspect.address) && serves_without_this) {
+        if !(self.is_fellow_voter(&suspect.address) && is_at_own_url && serves_without_this) {
             return false;
         }
         let lineage = status
@@ -84,10 +84,6 @@ impl Observer<'_> {
             .as_ref()
             .filter(|lineage| lineage.describes(found.cluster_id, responder));
         let mut predecessors = lineage.into_iter().flat_map(|lineage| &lineage.predecessors);
-        // A restore may not have been told its member's URL. Its lineage then follows the URL that the member advertises.
-        if !is_at_own_url {
-            return predecessors.any(|it| it.is_restored && it.member == voter.0 && it.is(self.owner, &self.members));
-        }
         // The host may have been recovered from the data that it had before its member was replaced.
         let has_run = self.members.iter().any(|it| it.id() == *voter && it.is_started());
         let was_replaced = |id: u64| has_run && self.members.iter().all(|it| it.id != id);

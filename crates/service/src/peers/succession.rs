@@ -35,7 +35,6 @@ impl Succession {
         files: LineageFiles,
         cluster: ClusterId,
         member: MemberId,
-        peer_urls: &[String],
         founder: Option<Founder>,
     ) -> Succession {
         let lineage = files.lineage().unwrap_or_else(|error| {
@@ -48,7 +47,9 @@ impl Succession {
         });
         Succession {
             files,
-            lineage: lineage.filter(|it| it.describes(cluster, member)).map(|it| it.placed_at(peer_urls)),
+            // Only the restore's own URLs count. The member may have had its first start, which looks for a live
+            // predecessor, at another address than this one.
+            lineage: lineage.filter(|it| it.describes(cluster, member)).map(|it| it.placed_at(&[])),
             founder,
             strangers: Mutex::default(),
             verdict: OnceLock::new(),

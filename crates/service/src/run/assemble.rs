@@ -61,8 +61,7 @@ pub(crate) fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let contact = opened.first_contact(unconfirmed.exists()?);
     let config = &prepared.config;
     let lineage_files = LineageFiles::new(&disk, &member_config.member_dir());
-    let (cluster, member, urls) = (opened.cluster_id, opened.member_id, &member_config.peer_urls);
-    let succession = Arc::new(Succession::start(lineage_files, cluster, member, urls, ready.founder));
+    let succession = Arc::new(Succession::start(lineage_files, opened.cluster_id, opened.member_id, ready.founder));
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let counted = std::mem::take(&mut opened.counted);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
