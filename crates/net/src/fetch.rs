@@ -31,6 +31,9 @@ pub enum CallError {
     /// The connection could not be established, or it failed.
     #[error("{0}")]
     Connection(String),
+    /// Nothing listens at the address.
+    #[error("{0}")]
+    Refused(String),
     /// The peer's certificate is valid, but has none of the allowed names.
     #[error("{0}")]
     NameRejected(String),
@@ -131,6 +134,7 @@ impl Client {
             let text = format!("{url}: {}", failure_reason(&error));
             match error.get_ref() {
                 Some(cause) if cause.is::<dial::NameRejected>() => CallError::NameRejected(text),
+                _ if error.kind() == io::ErrorKind::ConnectionRefused => CallError::Refused(text),
                 _ => CallError::Connection(text),
             }
         })

@@ -98,6 +98,23 @@ async fn of_two_survivors_that_are_forced_together_one_serves() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_force_asks_again_where_a_connection_was_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = stopped(dir.path(), 2).await;
+    let rival = tokio::net::TcpListener::bind(("127.0.0.1", cluster.specs[1].peer_port))
+        .await
+        .unwrap();
+    cluster.add_flags(0, &[FORCE]);
+    cluster.restart(0);
+    for _ in 0..3 {
+        drop(tokio::time::timeout(WAIT_TIMEOUT, rival.accept()).await.expect("no further survey"));
+    }
+    drop(rival);
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("old"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_force_of_a_superseded_member_repeats_no_revision() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = stopped(dir.path(), 3).await;

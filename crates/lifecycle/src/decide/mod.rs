@@ -214,9 +214,10 @@ impl Inquiry {
         (inquiry, decision)
     }
 
-    /// Takes the result of a [`Decision::Survey`].
-    pub(crate) fn hear(&mut self, now: Duration, responses: &[Response]) -> Decision {
-        self.has_heard |= !responses.is_empty();
+    /// Takes the result of a [`Decision::Survey`]. `may_hide_one` says that a request has failed otherwise than at a
+    /// closed port. A rival drops its connections when its member takes over the port.
+    pub(crate) fn hear(&mut self, now: Duration, responses: &[Response], may_hide_one: bool) -> Decision {
+        self.has_heard |= may_hide_one || !responses.is_empty();
         let quiet_for = now - self.quiet_since;
         // A survey that ends this soon has not waited for any host.
         let are_all_down = !self.has_heard && quiet_for < self.standing.election;

@@ -127,7 +127,11 @@ fn response(words: &str) -> Response {
 }
 
 fn responses(words: &str) -> Vec<Response> {
-    words.split("; ").filter(|it| *it != "silence").map(response).collect()
+    words
+        .split("; ")
+        .filter(|it| !["silence", "a reset"].contains(it))
+        .map(response)
+        .collect()
 }
 
 fn show(decision: &Decision) -> String {
@@ -152,7 +156,7 @@ fn play(standing: Standing, transcript: &[&str]) {
         let (seconds, rest) = line.split_once(": ").unwrap();
         let (heard, expected) = rest.split_once(" => ").unwrap();
         let now = Duration::from_secs_f64(seconds.parse().unwrap());
-        assert_eq!(show(&inquiry.hear(now, &responses(heard))), expected, "{line}");
+        assert_eq!(show(&inquiry.hear(now, &responses(heard), heard == "a reset")), expected, "{line}");
     }
 }
 
@@ -177,6 +181,18 @@ fn a_force_waits_for_the_others_to_elect_a_leader_unless_their_ports_are_closed(
             "0.1: m1 has no leader => claim and ask",
             "0.4: silence => claim and ask",
             "4: m1 has no leader => force and bump",
+        ],
+    );
+}
+
+#[test]
+fn a_dropped_connection_is_no_closed_port() {
+    play(
+        standing(Force::Once),
+        &[
+            "claim and ask",
+            "0.1: a reset => claim and ask",
+            "0.4: m1 serves alone => refuse and spend Force",
         ],
     );
 }

@@ -83,6 +83,8 @@ pub enum Entry {
     /// By its flags, which must agree with this cluster if one runs.
     AsEtcd {
         initial_cluster: Vec<(String, String)>,
+        /// A ticket may have replaced the flag.
+        join_existing: bool,
         running: Option<ExistingCluster>,
     },
 }
@@ -111,7 +113,12 @@ impl Entry {
             }
             Entry::Decided(decided) => config.decided = Some(decided),
             Entry::Join(cluster) => config.join(cluster),
-            Entry::AsEtcd { initial_cluster, running } => {
+            Entry::AsEtcd {
+                initial_cluster,
+                join_existing,
+                running,
+            } => {
+                config.join_existing = join_existing;
                 (config.initial_cluster, config.existing) = (initial_cluster, running);
             }
         }
@@ -277,6 +284,8 @@ pub struct Failure {
     pub reason: String,
     /// Its certificate is valid, but this member's settings do not allow its name. No cluster can have both.
     pub is_excluded: bool,
+    /// Nothing listens there. Any other failure may hide a process.
+    pub is_refused: bool,
     pub has_timed_out: bool,
 }
 

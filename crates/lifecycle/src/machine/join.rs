@@ -356,6 +356,7 @@ impl Lifecycle {
         match as_etcd::next_step(&join.config, &survey.responses, is_slow, is_late) {
             as_etcd::Step::Start(running) => self.start(Entry::AsEtcd {
                 initial_cluster: join.config.initial_cluster,
+                join_existing: join.config.join_existing,
                 running,
             }),
             as_etcd::Step::Wait(reason) => self.wait_to_join(join, reason, POLL_INTERVAL),

@@ -17,7 +17,8 @@ impl Lifecycle {
     }
 
     pub(super) fn inquired(&mut self, mut inquiry: Box<Inquiry>, survey: &Survey) -> Action {
-        let decision = inquiry.hear(self.now, &survey.responses);
+        let may_hide_one = survey.failures.iter().any(|failure| !failure.is_refused);
+        let decision = inquiry.hear(self.now, &survey.responses, may_hide_one);
         self.follow(inquiry, decision, POLL_INTERVAL)
     }
 

@@ -106,7 +106,7 @@ impl Peers {
     ) -> Result<Bytes, CallError> {
         let post = || self.post_healing(url, cluster, IMAGE_PATH, request, timeout);
         match post().await {
-            Err(CallError::Connection(_)) => post().await,
+            Err(CallError::Connection(_) | CallError::Refused(_)) => post().await,
             result => result,
         }
     }

@@ -164,7 +164,7 @@ impl Peers {
             },
         };
         match direct {
-            Err(error @ CallError::Connection(_)) => relayed.await.ok_or(error),
+            Err(error @ (CallError::Connection(_) | CallError::Refused(_))) => relayed.await.ok_or(error),
             result => result,
         }
     }

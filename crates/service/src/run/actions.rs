@@ -140,6 +140,7 @@ impl Process {
                 Ok(status) => responses.push(Response { url, status }),
                 Err(error) => failures.push(Failure {
                     is_excluded: matches!(error, CallError::NameRejected(_)),
+                    is_refused: matches!(error, CallError::Refused(_)),
                     has_timed_out: error == CallError::TimedOut,
                     reason: if error == CallError::TimedOut {
                         format!("{url}: {error}")

@@ -105,3 +105,16 @@ fn a_member_that_lists_only_itself_founds_nothing_once_its_cluster_has_called() 
     lifecycle.feed(LATER, Event::Admitted(Err("no leader".to_owned())));
     assert_eq!(decide(&mut lifecycle, &[], ROOMY), None);
 }
+
+/// Its fellows may have no cluster version yet, and a joiner refuses that.
+#[test]
+fn a_founder_with_a_ticket_is_no_joiner_beside_one_that_has_started() {
+    let mut config = config("a", &["a", "b", "c"]);
+    (config.auto_join, config.strict_bootstrap, config.join_existing) = (false, false, true);
+    let mut lifecycle = joining(&config, Event::Empty(Some(crate::ticket::Ticket::Found)));
+    let started = running(&["a", "b", "c"], Some("etcd-cluster"));
+    let Some(Action::Start(entry)) = decide(&mut lifecycle, &[("b", started)], ROOMY) else {
+        panic!("it does not start");
+    };
+    assert_eq!(entry.fellows(&config), None);
+}
