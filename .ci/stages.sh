@@ -197,7 +197,8 @@ stage_bench() {
   timeout 600 "$tool/bench" -ours "$bin" -production "$tool/production" -rounds 1 \
     nodes,production,nodes=100,seconds=6,compact=2,ttl=2 outages,tls,nodes=100,seconds=5,compact=10,ttl=10
   timeout 600 "$tool/bench" -ours "$bin" -production "$tool/production" -rounds 1 \
-    quiet,seconds=1 slow-follower,fsync,seconds=1 churn,mixed,objects=50,cycles=2 {rpcs,routes,commands},times=1
+    quiet,seconds=1 slow-follower,fsync,seconds=1 churn,mixed,objects=50,cycles=2 compaction-rate,objects=200,seconds=1 \
+    {rpcs,routes,commands},times=1
   timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -rounds 1 -chart "$work/compaction.svg" compaction,nodes=100,seconds=5,compact=20,ttl=10
   grep -q 'compaction: ' "$work/compaction.svg"
 }

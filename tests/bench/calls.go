@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/base64"
@@ -41,11 +42,18 @@ func (s *stage) timeCall(name string, m method, call func() error) []figure {
 		return nil
 	}
 	progress("%s", name)
-	spent := s.time(m.step, func() {
-		err := call()
+	cpu := func() (microseconds float64) {
+		for _, m := range s.members {
+			microseconds += m.cpuSeconds() * 1e6
+		}
+		return microseconds
+	}
+	return []figure{{name + " (µs)", mean(s.repeat(m.step, func() float64 {
+		start, err := cpu(), call()
 		check(err == nil, "%s: %v", name, err)
-	})
-	return []figure{{name + " (µs)", spent}}
+		s.settle()
+		return cpu() - start
+	}))}}
 }
 
 // rpcs measures the CPU time of all members for each gRPC method.
@@ -101,10 +109,12 @@ func (s *stage) post(client *http.Client, path string, m method) error {
 	}
 	response := must(client.Do(request))
 	defer response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		return errors.New(string(must(io.ReadAll(response.Body))))
+	// A stream can report its error with the status 200.
+	body := bufio.NewReader(response.Body)
+	if start, _ := body.Peek(len(`{"error`)); response.StatusCode != http.StatusOK || string(start) == `{"error` {
+		return errors.New(string(must(io.ReadAll(body))))
 	}
-	return readUntil(response.Body, m.until)
+	return readUntil(body, m.until)
 }
 
 // readUntil reads to the end, or through the text.

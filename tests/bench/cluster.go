@@ -110,9 +110,17 @@ func (c *cluster) restart(m *member) float64 {
 }
 
 // swapForLearner removes a member, adds a learner, and returns the learner's ID.
-func swapForLearner(client *clientv3.Client, removed uint64, peerURL string) (added uint64) {
-	// A leader accepts changes once its members have been connected for 5 s.
-	await("the removal", func() bool { _, err := client.MemberRemove(background, removed); return err == nil })
+func swapForLearner(client *clientv3.Client, removed uint64, peerURL string) uint64 {
+	removeMember(client, removed)
+	return addLearner(client, peerURL)
+}
+
+// removeMember and addLearner repeat their request, because a leader accepts changes once its members have been connected for 5 s.
+func removeMember(client *clientv3.Client, id uint64) {
+	await("the removal", func() bool { _, err := client.MemberRemove(background, id); return err == nil })
+}
+
+func addLearner(client *clientv3.Client, peerURL string) (added uint64) {
 	await("the addition", func() bool {
 		response, err := client.MemberAddAsLearner(background, []string{peerURL})
 		if err == nil {

@@ -20,7 +20,7 @@ type command struct {
 	// For a command that does not end: it is killed after this text, or once isDone returns true.
 	until  string
 	isDone func(*stage) bool
-	// It runs for a fixed time of up to a minute, so only once, and only with the option checks.
+	// It runs for a fixed time of up to a minute, so only with the option checks.
 	isLong bool
 	// It would change the cluster for good, so its refusal is timed.
 	isRefused bool
@@ -89,8 +89,8 @@ var commandLines = []command{
 	{line: "etcdctl compaction REVISION", step: step{before: (*stage).putValue, isRare: true}},
 	{line: "etcdctl lock NAME", until: firstResponse},
 	{line: "etcdctl elect NAME proposal", until: firstResponse},
-	{line: "etcdctl check perf", isLong: true},
-	{line: "etcdctl check datascale", isLong: true},
+	{line: "etcdctl check perf", step: step{isRare: true}, isLong: true},
+	{line: "etcdctl check datascale", step: step{isRare: true}, isLong: true},
 	{line: "etcdctl auth status"},
 	{line: "etcdctl user list"},
 	{line: "etcdctl user get reader"},
@@ -144,17 +144,12 @@ func commands(r run) (figures []figure) {
 				continue
 			}
 			progress("%s", c.line)
-			var spent []float64
-			once := func() {
+			once := func() float64 {
 				milliseconds, err := s.execute(c)
 				check((err != nil) == c.isRefused, "%s: the error is %v", c.line, err)
-				spent = append(spent, milliseconds)
+				return milliseconds
 			}
-			if c.isLong {
-				once()
-			} else {
-				s.time(c.step, once)
-			}
+			spent := s.repeat(c.step, once)
 			name := c.line
 			if c.isRefused {
 				name += ", refused"

@@ -4,15 +4,19 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quorate/tests/harness"
 )
 
 const (
-	compactionTimeout = 10 * time.Minute
-	compactionTime    = "longest compaction (s)"
-	latencyAtSecond   = "p99 write in second %d (ms)"
+	compactionTimeout   = 10 * time.Minute
+	finishedCompactions = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count"
+	compactionTime      = "longest compaction (s)"
+	latencyAtSecond     = "p99 write in second %d (ms)"
 )
 
 // compaction runs the load of nodes without an incident, and also reports each second, counted from the first compaction.
@@ -77,7 +81,7 @@ func (t *traffic) compact() error {
 			// A restart resets the count.
 			for ; !m.wasKilled.Load(); time.Sleep(500 * time.Millisecond) {
 				text, ok := harness.Get(m.MetricsURL + "/metrics")
-				count := sumMetric(text, "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count")
+				count := sumMetric(text, finishedCompactions)
 				if ok && count >= finished[n]+compactions {
 					finished[n] = count
 					break
@@ -129,4 +133,39 @@ func (t *traffic) phases(apiServerStart span, idle *timeline) []figure {
 		figures = append(figures, figure{"p99 write during compactions, relative to between them", during / between})
 	}
 	return figures
+}
+
+func compactionRate(r run) []figure {
+	c := startCluster(r, 3)
+	defer c.Close()
+	objects, bytes, client := r.number("objects"), r.number("bytes"), c.members[0].client
+	// The old versions lie between new ones, as in a store that has run for a while.
+	c.inBatches(2*objects, 100, func(n int) clientv3.Op {
+		return clientv3.OpPut(podKey(n/200*100+n%100), podValue(bytes))
+	})
+	revision := must(client.Put(background, "last", "")).Header.Revision
+	var writes atomic.Int64
+	for n := range 20 {
+		defer every(0, func(turn int) {
+			must(c.members[n%3].client.Put(background, podKey((20*turn+n)%objects), noise[:valueBytes]))
+			writes.Add(1)
+		})()
+	}
+	rateDuring := func(wait func()) (rate, seconds float64) {
+		before, start := writes.Load(), time.Now()
+		wait()
+		seconds = time.Since(start).Seconds()
+		return float64(writes.Load()-before) / seconds, seconds
+	}
+	before, _ := rateDuring(func() { time.Sleep(r.duration()) })
+	during, took := rateDuring(func() {
+		must(client.Compact(background, revision))
+		for c.sumMetric(finishedCompactions) < 3 {
+			time.Sleep(200 * time.Millisecond)
+		}
+	})
+	after, _ := rateDuring(func() { time.Sleep(r.duration()) })
+	between := (before + after) / 2
+	return []figure{{"writes per second between compactions", between}, {"writes per second during a compaction", during},
+		{"the latter, relative to the former", during / between}, {compactionTime, took}}
 }

@@ -59,6 +59,9 @@ Scenarios, with their default options:
   slow-follower,delay=30,seconds=5
                                   one client's writes at a follower whose syncs take so many milliseconds longer, and before;
                                   needs the option fsync or production
+  compaction-rate,objects=20000,bytes=10000,seconds=3
+                                  the writes of 20 clients to three members while one old version of each object is compacted,
+                                  and for so many seconds before and after
   churn,objects=2000,bytes=10000,cycles=30
                                   the file of one member whose objects are updated and compacted so often; with the option mixed,
                                   their sizes vary up to twice that
@@ -121,19 +124,20 @@ type scenario struct {
 }
 
 var scenarios = map[string]scenario{
-	"kubernetes":    {kubernetes, map[string]string{"rate": "600", "seconds": "18", "minor": "38"}},
-	"capacity":      {capacity, map[string]string{"rate": "200", "seconds": "12", "minor": "37"}},
-	"leases":        {leases, map[string]string{"rate": "1000", "seconds": "4", "minor": "38"}},
-	"small":         {small, map[string]string{"seconds": "3"}},
-	"latency":       {latency, map[string]string{"rtt": "20", "seconds": "1"}},
-	"quiet":         {quiet, map[string]string{"seconds": "5"}},
-	"slow-follower": {slowFollower, map[string]string{"delay": "30", "seconds": "5"}},
-	"churn":         {churn, map[string]string{"objects": "2000", "bytes": "10000", "cycles": "30"}},
-	"rpcs":          {rpcs, stageDefaults("100")},
-	"routes":        {routes, stageDefaults("100")},
-	"commands":      {commands, stageDefaults("5")},
-	"restart":       {restart, map[string]string{"megabytes": "600"}},
-	"crash":         {crash, map[string]string{"megabytes": "600", "disk": "125", "iops": "3000"}},
+	"kubernetes":      {kubernetes, map[string]string{"rate": "600", "seconds": "18", "minor": "38", "verify": off}},
+	"capacity":        {capacity, map[string]string{"rate": "200", "seconds": "12", "minor": "37"}},
+	"leases":          {leases, map[string]string{"rate": "1000", "seconds": "4", "minor": "38"}},
+	"small":           {small, map[string]string{"seconds": "3"}},
+	"latency":         {latency, map[string]string{"rtt": "20", "seconds": "1"}},
+	"quiet":           {quiet, map[string]string{"seconds": "5"}},
+	"slow-follower":   {slowFollower, map[string]string{"delay": "30", "seconds": "5"}},
+	"compaction-rate": {compactionRate, map[string]string{"objects": "20000", "bytes": "10000", "seconds": "3"}},
+	"churn":           {churn, map[string]string{"objects": "2000", "bytes": "10000", "cycles": "30", "mixed": off}},
+	"rpcs":            {rpcs, stageDefaults("100")},
+	"routes":          {routes, stageDefaults("100")},
+	"commands":        {commands, stageDefaults("5")},
+	"restart":         {restart, map[string]string{"megabytes": "600"}},
+	"crash":           {crash, map[string]string{"megabytes": "600", "disk": "125", "iops": "3000"}},
 	"large": {large, map[string]string{
 		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "watches": "3", "compact": "300", "seconds": "1800",
 	}},
@@ -147,7 +151,7 @@ var scenarios = map[string]scenario{
 }
 
 func stageDefaults(times string) map[string]string {
-	return map[string]string{"objects": "1", "bytes": "256", "value": "256", "times": times}
+	return map[string]string{"objects": "1", "bytes": "256", "value": "256", "times": times, "checks": off}
 }
 
 func trafficDefaults(nodes, seconds string, further ...string) map[string]string {
@@ -174,11 +178,15 @@ func (r run) has(option string) bool {
 	if option == "tls" || option == "fsync" {
 		return named || r.has("production")
 	}
-	return named && value != unset
+	return named && value != unset && value != off
 }
 
-// unset is the default of an option that has none.
-const unset = "unset"
+const (
+	// unset is the default of an option that has none.
+	unset = "unset"
+	// off is the default of an option without a value.
+	off = "off"
+)
 
 func progress(format string, arguments ...any) {
 	if *verbose {
@@ -196,8 +204,8 @@ func parse(argument string) (measure func(run) []figure, options map[string]stri
 	for _, word := range words[1:] {
 		name, value, _ := strings.Cut(word, "=")
 		number, err := strconv.ParseFloat(value, 64)
-		isNumber := options[name] != "" && err == nil && number > 0 && (name == "scale" || strings.Trim(value, "0123456789") == "")
-		isOwn := word == map[string]string{"kubernetes": "verify", "churn": "mixed", "commands": "checks"}[words[0]] && word != ""
+		isNumber := options[name] != "" && options[name] != off && err == nil && number > 0 && (name == "scale" || strings.Trim(value, "0123456789") == "")
+		isOwn := options[word] == off
 		if !isNumber && !isOwn && !slices.Contains([]string{"tls", "fsync", "production", "early-commit"}, word) {
 			refuse(fmt.Sprintf("invalid option %s of %s", word, words[0]))
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -88,19 +89,12 @@ func mixedValue(bytes int) string {
 	return podValue(bytes-bytes/2) + strings.Repeat(noise, 1+bytes/len(noise))[:bytes/2]
 }
 
-// time returns the CPU time per call of all members, in µs.
-func (s *stage) time(step step, call func()) float64 {
-	cpu := func() (sum float64) {
-		for _, m := range s.members {
-			sum += m.cpuSeconds()
-		}
-		return sum
-	}
+// repeat returns what each call has measured.
+func (s *stage) repeat(step step, call func() float64) (results []float64) {
 	calls := s.number("times")
 	if step.isRare {
 		calls = max(calls/rarely, 1)
 	}
-	spent := 0.0
 	for range calls {
 		s.counter++
 		s.name, s.id = fmt.Sprint("name-", s.counter), int64(1_000_000+s.counter)
@@ -108,12 +102,9 @@ func (s *stage) time(step step, call func()) float64 {
 			step.before(s)
 			s.settle()
 		}
-		start := cpu()
-		call()
-		s.settle()
-		spent += cpu() - start
+		results = append(results, call())
 	}
-	return spent * 1e6 / float64(calls)
+	return results
 }
 
 // settle gives the followers time for their part of a write, which the response does not wait for.
@@ -157,16 +148,9 @@ func (s *stage) holdKey() {
 
 func (s *stage) heldKey() string { return fmt.Sprintf("%s/%x", s.name, s.id) }
 
-// addLearner repeats its request, because a leader accepts changes once its members have been connected for 5 s.
 func (s *stage) addLearner() {
 	s.removeLearner()
-	await("a learner is added", func() bool {
-		response, err := s.client.MemberAddAsLearner(background, []string{s.peerURL})
-		if err == nil {
-			s.learner = response.Member.ID
-		}
-		return err == nil
-	})
+	s.learner = addLearner(s.client, s.peerURL)
 }
 
 // startLearner adds a learner that runs, and waits until it has caught up.
@@ -193,7 +177,7 @@ func (s *stage) removeLearner() {
 	}
 	for _, m := range must(s.client.MemberList(background)).Members {
 		if slices.Contains(m.PeerURLs, s.peerURL) {
-			await("the fourth member is removed", func() bool { _, err := s.client.MemberRemove(background, m.ID); return err == nil })
+			removeMember(s.client, m.ID)
 		}
 	}
 	s.Members, s.peerURL = s.Members[:3], "http://"+s.ReserveAddress()
@@ -209,6 +193,7 @@ func (s *stage) lead() {
 
 func (s *stage) isAuthOn() bool {
 	_, err := s.client.Get(background, "any")
+	check(err == nil || err == rpctypes.ErrUserEmpty, "%v", err)
 	return err != nil
 }
 

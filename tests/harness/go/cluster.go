@@ -67,7 +67,7 @@ func New(config Config, binaries ...string) *Cluster {
 	return c
 }
 
-// Add adds a member to the initial cluster. Call it before any member starts.
+// Add adds a member to the initial cluster. One that is added after the start must be announced to the others.
 func (c *Cluster) Add(binary string) *Member {
 	name, scheme := fmt.Sprint(cmp.Or(c.NamePrefix, "m"), len(c.Members)), "http://"
 	if c.TLS != nil {
