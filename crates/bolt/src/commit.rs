@@ -348,27 +348,40 @@ fn write_out(writer: &mut Writer, base: &Version, prepared: &mut Prepared) -> Re
 
 #[cfg(test)]
 mod tests {
-    use world::sim::SimDisk;
+    use world::sim::{EIO, Fault, SimDisk};
 
+    use super::*;
     use crate::{Db, Options};
+
+    fn update_every(db: &Db, step: usize) -> Result<CommitStats, CommitError> {
+        let mut tx = db.begin_write();
+        let bucket = tx.create_bucket_if_missing(&[b"key"]).unwrap();
+        for n in (0..200_u32).step_by(step) {
+            tx.put(bucket, &n.to_be_bytes(), &[7; 10_000]).unwrap();
+        }
+        tx.commit()
+    }
+
+    /// Every tenth leaf has moved, and left a hole.
+    fn with_holes() -> (SimDisk, Db) {
+        let disk = SimDisk::new();
+        let db = Db::open(&disk.dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+        [1, 10, 200, 200].into_iter().for_each(|step| _ = update_every(&db, step).unwrap());
+        (disk, db)
+    }
 
     #[test]
     fn scattered_pages_reach_the_device_a_few_at_a_time() {
-        let disk = SimDisk::new();
-        let db = Db::open(&disk.dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
-        let update = |step| {
-            let mut tx = db.begin_write();
-            let bucket = tx
-                .bucket(&[b"key"])
-                .unwrap()
-                .unwrap_or_else(|| tx.create_bucket(&[b"key"]).unwrap());
-            for n in (0..1000_u32).step_by(step) {
-                tx.put(bucket, &n.to_be_bytes(), &[7; 10_000]).unwrap();
-            }
-            tx.commit().unwrap().writes
-        };
-        let writes = [1, 10, 1000, 1000, 10].map(update);
-        assert!(writes[4] > 50, "{writes:?}");
-        assert_eq!(disk.most_queued(), super::WRITES_AT_ONCE);
+        let (disk, db) = with_holes();
+        assert!(update_every(&db, 10).unwrap().writes > WRITES_AT_ONCE as u64);
+        assert_eq!(disk.most_queued(), WRITES_AT_ONCE);
+    }
+
+    #[test]
+    fn a_failed_write_back_fails_the_commit_and_all_later_ones() {
+        let (disk, db) = with_holes();
+        disk.fault_at(disk.calls() + WRITES_AT_ONCE as u64 + 1, Fault::Errno(EIO));
+        assert!(matches!(update_every(&db, 10), Err(CommitError::Disk { .. })));
+        assert!(matches!(update_every(&db, 10), Err(CommitError::Poisoned { .. })));
     }
 }

@@ -130,6 +130,10 @@ impl DiskFile for RevertedFile {
         read_only()
     }
 
+    fn write_back(&self) -> io::Result<()> {
+        read_only()
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         read_only()
     }

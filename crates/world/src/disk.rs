@@ -125,9 +125,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn begin_sync(&self, _offset: u64, _len: u64) {}
     /// Waits until the device has taken the writes so far. They are not durable yet. An error is as fatal as a sync's,
     /// and the next sync may not repeat it.
-    fn write_back(&self) -> io::Result<()> {
-        Ok(())
-    }
+    fn write_back(&self) -> io::Result<()>;
     /// Asks the file system to allocate blocks for a range, without writing them or changing the file's length. Only
     /// advice: a lack of space is reported by the write.
     fn allocate(&self, _offset: u64, _len: u64) {}

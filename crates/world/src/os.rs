@@ -8,6 +8,7 @@ pub(crate) mod read_errors;
 pub(crate) mod residency;
 pub(crate) mod seccomp;
 
+use residency::{MappedPages, Residency};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -368,7 +369,7 @@ impl DiskFile for OsFile {
         let map = Arc::new(OsMap {
             address: address.cast(),
             len,
-            residency: residency::Residency::new(),
+            residency: Residency::new(MappedPages::new(address.addr()..address.addr() + len)),
             registration: read_errors::Registration::new(&self.unreadable, address as usize, len),
         });
         if let Some(locked) = &self.locked {
@@ -385,7 +386,7 @@ impl DiskFile for OsFile {
 struct OsMap {
     address: *const u8,
     len: usize,
-    residency: residency::Residency,
+    residency: Residency<MappedPages>,
     registration: Option<read_errors::Registration>,
 }
 
@@ -427,7 +428,7 @@ impl Map for OsMap {
     }
 
     fn is_warm(&self, bytes: Range<usize>) -> bool {
-        self.residency.contains(self.address.addr()..self.address.addr() + self.len, bytes)
+        self.residency.contains(bytes)
     }
 }
 

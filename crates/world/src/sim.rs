@@ -150,7 +150,7 @@ impl SimDisk {
     }
 
     /// The number of mutating calls so far: creating opens, `create_dir`, `rename`, `remove_*`, `sync_*`, `settle`,
-    /// `write_at` and `set_len`.
+    /// `write_at`, `write_back` and `set_len`.
     pub fn calls(&self) -> u64 {
         self.state.lock().calls
     }

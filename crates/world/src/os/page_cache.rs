@@ -118,6 +118,18 @@ mod tests {
     }
 
     #[test]
+    fn a_fault_reads_only_its_own_page() {
+        let (stored, page) = (temporary_file(), rustix::param::page_size() as u64);
+        let file = OsDisk::default().open(stored.path(), OpenMode::ReadWrite).unwrap();
+        file.write_at(&vec![1; 64 * page as usize], 0).unwrap();
+        file.settle().unwrap();
+        let map = file.map(64 * page as usize).unwrap();
+        // SAFETY: the file covers the range, and nothing writes to it.
+        assert_eq!(unsafe { map.slice(32 * page as usize, 1) }, [1]);
+        assert!(is_absent(stored.as_file(), 33 * page..64 * page));
+    }
+
+    #[test]
     fn a_locked_file_stays_cached_as_it_grows() {
         let (stored, page) = (temporary_file(), rustix::param::page_size() as u64);
         let file = OsDisk::default()

@@ -406,8 +406,12 @@ impl DiskFile for SimFile {
     }
 
     fn write_back(&self) -> io::Result<()> {
-        self.disk.lock_state()?.queued = 0;
-        Ok(())
+        let (mut state, outcome) = self.disk.begin_mutation()?;
+        state.queued = 0;
+        if let Outcome::Fail(_) = outcome {
+            self.node.fail_sync();
+        }
+        outcome.into_result()
     }
 
     fn sync_data(&self) -> io::Result<()> {
