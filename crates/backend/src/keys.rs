@@ -2,7 +2,7 @@
 
 use world::cold;
 
-use crate::checksums::{self, Position, Values};
+use crate::checksums::{self, Checks, Entry, Position, Values};
 use crate::leaves::{Fetcher, Leaf};
 use crate::{BackendError, ReadView, RecordSum, RevisionKey, Value};
 
@@ -53,7 +53,7 @@ impl<'v> KeyReader<'v> {
         matches!(key.with_bytes(|bytes| self.bucket.get(bytes)), Ok(Some(_)))
     }
 
-    /// Verifies the result of a lookup in the file. `after` holds the checksums that follow the previous lookup's.
+    /// Verifies the result of a lookup in the file.
     fn checked(
         &self,
         key: RevisionKey,
@@ -62,12 +62,7 @@ impl<'v> KeyReader<'v> {
     ) -> Result<Option<Value<'v>>, BackendError> {
         let value = value.map_err(|error| self.view.damaged(error))?;
         if let Some(checks) = self.view.checks() {
-            let position = Position::of(key);
-            let is_wanted = |entry: &&checksums::Entry| entry.position == position;
-            let near = after
-                .as_mut()
-                .and_then(|after| after.take(MAX_FORWARD_STEPS as usize).find(is_wanted));
-            let entry = near.or_else(|| after.insert(checks.sums.table.from(position)).next().filter(is_wanted));
+            let entry = entry_of(checks, key, after);
             key.with_bytes(|key| checks.compare(entry, value.map(|value| (key, value)), Values::MustMatch))?;
         }
         Ok(value.map(Value::Stored))
@@ -136,8 +131,18 @@ impl<'v> KeyReader<'v> {
     }
 }
 
+/// `after` holds the checksums that follow the previous lookup's.
+fn entry_of<'v>(checks: &'v Checks, key: RevisionKey, after: &mut Option<checksums::Entries<'v>>) -> Option<&'v Entry> {
+    let position = Position::of(key);
+    let is_wanted = |entry: &&Entry| entry.position == position;
+    let near = after
+        .as_mut()
+        .and_then(|after| after.take(MAX_FORWARD_STEPS as usize).find(is_wanted));
+    near.or_else(|| after.insert(checks.sums.table.from(position)).next().filter(is_wanted))
+}
+
 /// The reads that one reader has in flight. With many more, a sync of the WAL would queue after them.
-const GROUP_REQUESTS: usize = 32;
+const GROUP_REQUESTS: usize = 16;
 /// How far it looks for them.
 const GROUP_REVISIONS: usize = 1024;
 
@@ -169,30 +174,55 @@ impl<'v> AscendingReader<'v> {
         if let Some(found) = self.keys.find_pending(key) {
             return Ok(found);
         }
-        let value = self.find_warm(key).unwrap_or_else(|| {
+        let value = self.fetch(key, next);
+        self.keys.checked(key, value, &mut self.checksums)
+    }
+
+    /// As [`AscendingReader::get_before`], but verifies only [the header](crate::Checksums::header). The rest of the
+    /// value may be corrupt.
+    pub fn get_header_before<I: Iterator<Item = RevisionKey>>(
+        &mut self,
+        key: RevisionKey,
+        next: impl FnOnce() -> I,
+    ) -> Result<Option<Value<'v>>, BackendError> {
+        self.header(key, |this| this.fetch(key, next))
+    }
+
+    /// The same, and it reads only the header's pages.
+    pub fn get_header(&mut self, record: &RecordSum) -> Result<Option<Value<'v>>, BackendError> {
+        let (key, bucket) = (record.at, self.keys.bucket);
+        self.header(key, |this| {
+            this.find_warm(key).unwrap_or_else(|| key.with_bytes(|key| bucket.get(key)))
+        })
+    }
+
+    fn header(
+        &mut self,
+        key: RevisionKey,
+        find: impl FnOnce(&mut Self) -> Result<Option<&'v [u8]>, bolt::PageError>,
+    ) -> Result<Option<Value<'v>>, BackendError> {
+        if let Some(found) = self.keys.find_pending(key) {
+            return Ok(found);
+        }
+        let value = find(self).map_err(|error| self.keys.view.damaged(error))?;
+        if let Some(checks) = self.keys.view.checks() {
+            checks.compare_header(Position::of(key), entry_of(checks, key, &mut self.checksums), value)?;
+        }
+        Ok(value.map(Value::Stored))
+    }
+
+    fn fetch<I: Iterator<Item = RevisionKey>>(
+        &mut self,
+        key: RevisionKey,
+        next: impl FnOnce() -> I,
+    ) -> Result<Option<&'v [u8]>, bolt::PageError> {
+        self.find_warm(key).unwrap_or_else(|| {
             self.keys.look_up(key, || {
                 if self.prefetched_to < Some(key) {
                     self.prefetched_to = self.keys.prefetch_group(std::iter::once(key).chain(next()));
                 }
             })
-        });
-        self.keys.checked(key, value, &mut self.checksums)
-    }
-
-    /// As [`AscendingReader::get`], but reads and verifies only [the header](crate::Checksums::header). The rest of the
-    /// value may be corrupt.
-    pub fn get_header(&mut self, record: &RecordSum) -> Result<Option<Value<'v>>, BackendError> {
-        if let Some(found) = self.keys.find_pending(record.at) {
-            return Ok(found);
-        }
-        let value = self
-            .find_warm(record.at)
-            .unwrap_or_else(|| record.at.with_bytes(|key| self.keys.bucket.get(key)));
-        let value = value.map_err(|error| self.keys.view.damaged(error))?;
-        if let Some(checks) = self.keys.view.checks() {
-            checks.compare_header(Position::of(record.at), value)?;
-        }
-        Ok(value.map(Value::Stored))
+        })
     }
 
     /// `None` if the cursor fails on its way, as at a cold page.

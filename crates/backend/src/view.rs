@@ -185,7 +185,7 @@ impl ReadView {
 
     fn scan_keys(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         let deletes = self.pending().any(|p| p.end.deletes > 0);
-        let is_inside = |key: &[u8]| key >= from && (to.is_empty() || key < to);
+        let is_inside = |key: &[u8]| (from.is_empty() || key >= from) && (to.is_empty() || key < to);
         let first = RevisionKey::parse(from).filter(|at| at.revision.main >= 0).unwrap_or_default();
         let mut expected = self.checks().map(|checks| (checks, checks.sums.table.from(Position::of(first))));
         let mut cursor = self.bucket(Bucket::Key)?.cursor();

@@ -1,5 +1,6 @@
 //! Executes a Range request on a consistent view of the store. The result holds the key-value pairs as they are stored.
 
+mod chunk;
 mod cursor;
 mod packer;
 mod plan;
@@ -186,7 +187,7 @@ impl<'a> Reader<'a> {
         if sort.target == SortTarget::Value {
             stored.resize(found.len(), Value::Stored(&[]));
             let wanted = found.iter().map(|item| item.at.modified).zip(0..).collect();
-            read_in_file_order(self.keys, self.current_batch, wanted, |_, position, value| {
+            read_in_file_order(self.keys, self.current_batch, wanted, false, |_, position, value| {
                 stored[position] = self.charge(value)?;
                 Ok(())
             })?;
@@ -227,7 +228,7 @@ impl<'a> Reader<'a> {
             }
         }
         packer.remaining = order.len();
-        read_in_file_order(self.keys, self.current_batch, order, |revision, position, value| {
+        read_in_file_order(self.keys, self.current_batch, order, keys_only, |revision, position, value| {
             kvs[position] = packer.add(self.charge(value)?, revision, keys_only)?;
             packer.remaining -= 1;
             Ok(())
@@ -279,11 +280,12 @@ impl<'a> Reader<'a> {
 }
 
 /// Reads revisions, each with its position in a response, in the order of the file: neighbors share pages, and a cursor
-/// moves little. `batch` is the writer's current one.
+/// moves little. `batch` is the writer's current one. With `keys_only`, a pair's value is not verified.
 fn read_in_file_order<'a>(
     keys: KeyReader<'a>,
     batch: Option<&'a Batch>,
     mut wanted: Vec<(Revision, usize)>,
+    keys_only: bool,
     mut visit: impl FnMut(Revision, usize, Value<'a>) -> Result<(), MvccError>,
 ) -> Result<(), MvccError> {
     wanted.sort_unstable();
@@ -293,6 +295,7 @@ fn read_in_file_order<'a>(
         let next = || wanted[at + 1..].iter().map(|(revision, _)| RevisionKey::put(*revision));
         let value = match batch.and_then(|batch| batch.get_revision(key)) {
             Some(value) => Value::Pending(value),
+            None if keys_only => stored.get_header_before(key, next)?.ok_or(MvccError::Missing(key))?,
             None => stored.get_before(key, next)?.ok_or(MvccError::Missing(key))?,
         };
         visit(*revision, *position, value)?;
@@ -308,7 +311,7 @@ fn read_all<'a>(
 ) -> Result<Vec<Value<'a>>, MvccError> {
     let wanted: Vec<(Revision, usize)> = revisions.zip(0..).collect();
     let mut values = vec![Value::Stored(&[]); wanted.len()];
-    read_in_file_order(keys, batch, wanted, |_, position, value| {
+    read_in_file_order(keys, batch, wanted, false, |_, position, value| {
         values[position] = value;
         Ok(())
     })?;

@@ -212,6 +212,22 @@ async fn a_lagging_watch_of_cached_values_needs_no_thread_that_waits_for_the_dis
 }
 
 #[tokio::test]
+async fn a_lagging_watch_does_not_share_the_threads_of_cold_lists() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let spec = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]);
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.unwrap();
+    // The newest events stay in memory.
+    for _ in 0..5 {
+        fill_and_evict(&client, &spec.data).await;
+    }
+    let (_requests, mut responses) = watch(&client, "0", 2, 1).await;
+    receive_events(&mut responses, KEYS).await;
+    assert_eq!(read_by(&member, &["disk-long"]), 0);
+    assert!(read_by(&member, &["disk-watch"]) > 0);
+}
+
+#[tokio::test]
 async fn the_previous_values_of_a_large_deletion_occupy_no_thread_of_gets_or_lists() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let spec = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]);

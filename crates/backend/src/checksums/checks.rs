@@ -73,8 +73,12 @@ impl Checks {
     }
 
     /// Checks that a revision exists, and that the header of its value is intact. The rest of the value is not read.
-    pub(crate) fn compare_header(&self, position: Position, value: Option<&[u8]>) -> Result<(), BackendError> {
-        let entry = self.sums.table.from(position).next().filter(|entry| entry.position == position);
+    pub(crate) fn compare_header(
+        &self,
+        position: Position,
+        entry: Option<&Entry>,
+        value: Option<&[u8]>,
+    ) -> Result<(), BackendError> {
         let (Some(entry), Some(value)) = (entry, value) else {
             return Err(self.fail(describe(position, IS_MISSING)));
         };

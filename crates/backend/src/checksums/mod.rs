@@ -68,9 +68,13 @@ impl Digest {
     }
 }
 
-/// The checksum of one revision in the `key` bucket.
+/// The CRC-32C of one revision in the `key` bucket. Stored values are rarely in the CPU's cache, and `crc_fast` reads
+/// those a third faster than `crc32c`, which is faster for all others.
 pub(crate) fn record_sum(key: &[u8], value: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(key), value)
+    let mut sum = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    sum.update(key);
+    sum.update(value);
+    sum.finalize() as u32
 }
 
 /// The checksum of one entry of a small bucket, which is any bucket but `key`. Only the sum of these is stored, so a

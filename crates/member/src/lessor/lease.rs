@@ -166,7 +166,10 @@ impl Lease {
 
     /// Attached keys, sorted.
     pub(crate) fn keys(&self) -> Vec<Bytes> {
-        self.keys.lock().iter().map(|key| Bytes::copy_from_slice(key)).collect()
+        let keys = self.keys.lock();
+        // One buffer, because an allocation for each key would cost more than the rest of a response.
+        let mut all = Bytes::from(Vec::from_iter(keys.iter().map(|key| &key[..])).concat());
+        keys.iter().map(|key| all.split_to(key.len())).collect()
     }
 
     /// The smallest range that contains all attached keys, if there are any.

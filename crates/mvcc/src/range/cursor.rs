@@ -140,6 +140,7 @@ impl Store {
 
     /// Releases idle cursors, sooner if their plans hold more than `budget` bytes. Call it once per second.
     pub fn sweep_cursors(&self, budget: usize) {
+        super::chunk::sweep();
         let open = self.inner.cursors.open();
         let memory: usize = open.iter().filter_map(|slot| Some(slot.lock().as_ref()?.plan.memory())).sum();
         let limit = if memory > budget { IDLE_SWEEPS_OVER_BUDGET } else { IDLE_SWEEPS };

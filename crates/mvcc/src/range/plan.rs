@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::{CHUNK_BYTES, Reader, read_all};
+use super::{CHUNK_BYTES, Reader, chunk, read_all};
 use crate::{MvccError, kv};
 
 /// The field `RangeResponse.kvs`.
@@ -112,19 +112,19 @@ impl Plan {
     fn encode(&self, span: &[Boundary], values: &[Value<'_>]) -> Vec<Bytes> {
         let mut values = values.iter().map(Value::as_slice);
         let chunk = |[start, end]: &[Boundary; 2]| {
-            let mut out = Vec::with_capacity(end.offset - start.offset);
-            if start.offset == 0 {
-                out.put_slice(&self.head);
-            }
-            for value in values.by_ref().take(end.pair - start.pair) {
-                encode_key(KVS, WireType::LengthDelimited, &mut out);
-                encode_varint(value.len() as u64, &mut out);
-                out.put_slice(value);
-            }
-            if end.offset == self.len() {
-                out.put_slice(&self.tail);
-            }
-            Bytes::from(out)
+            chunk::build(end.offset - start.offset, |out| {
+                if start.offset == 0 {
+                    out.put_slice(&self.head);
+                }
+                for value in values.by_ref().take(end.pair - start.pair) {
+                    encode_key(KVS, WireType::LengthDelimited, out);
+                    encode_varint(value.len() as u64, out);
+                    out.put_slice(value);
+                }
+                if end.offset == self.len() {
+                    out.put_slice(&self.tail);
+                }
+            })
         };
         span.array_windows().map(chunk).collect()
     }

@@ -236,7 +236,7 @@ async fn poll(
             let (store, stream, header, out) = (node.store.clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
             let polled = if is_behind {
-                node.pools.read_history(caller.client(), has_long_lookup, poll).await?
+                node.pools.read_history(caller.client(), poll).await?
             } else if has_long_lookup {
                 node.pools.read_previous_values(caller.client(), poll).await?
             } else {

@@ -11,12 +11,12 @@ const SHORT_READ_THREADS: usize = 12;
 /// Each of these has a whole group of requests in flight.
 const LONG_READ_THREADS: usize = 4;
 
-/// A get or a current watch must never queue after a list.
+/// A get or a watch must never queue after a list.
 pub(crate) struct ColdPools {
     short: Pool,
     pub long: Pool,
-    /// The watchers of one large deletion wait for the same values, and each holds a thread meanwhile.
-    previous_values: Pool,
+    /// For history, and for the previous values of a large deletion, for which each watcher holds a thread.
+    watches: Pool,
 }
 
 impl ColdPools {
@@ -24,7 +24,7 @@ impl ColdPools {
         ColdPools {
             short: Pool::start("disk", SHORT_READ_THREADS, false),
             long: Pool::start("disk-long", LONG_READ_THREADS, true),
-            previous_values: Pool::start("disk-watch", LONG_READ_THREADS, false),
+            watches: Pool::start("disk-watch", LONG_READ_THREADS, false),
         }
     }
 }
@@ -55,7 +55,7 @@ impl Pools {
         client: Client,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        run_with_room(&self.cold.previous_values, client, read).await
+        run_with_room(&self.cold.watches, client, read).await
     }
 
     /// Like [`Pools::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its
@@ -63,13 +63,11 @@ impl Pools {
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,
         client: Client,
-        has_long_lookup: bool,
         read: impl Fn() -> T + Send + 'static,
     ) -> Result<T, Status> {
         match run_with_room(&self.reads, client, move || if_cached(&read).ok_or(read)).await? {
             Ok(result) => Ok(result),
-            Err(read) if has_long_lookup => self.read_previous_values(client, read).await,
-            Err(read) => run_with_room(&self.cold.long, client, read).await,
+            Err(read) => run_with_room(&self.cold.watches, client, read).await,
         }
     }
 
