@@ -44,7 +44,7 @@ pub fn processors() -> usize {
     cap.filter(|cap| *cap > 0).map_or(cores, |cap| cores.min(cap))
 }
 
-/// The number of threads that serve connections.
+/// The cores for which the thread pools are sized.
 pub fn workers() -> usize {
     SIZING.workers as usize
 }

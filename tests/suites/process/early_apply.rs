@@ -36,10 +36,14 @@ async fn a_follower_acknowledges_a_write_before_its_sync_and_commits_it_only_aft
     cluster.try_call::<pb::PutResponse>(slow, PUT, &put).await.unwrap();
     assert_eq!(cluster.get(slow, "key", true).await.as_deref(), Some("ahead of the WAL"));
     // A hash commits first.
-    let hash = cluster.try_call::<pb::HashResponse>(slow, "/etcdserverpb.Maintenance/Hash", &());
-    let hash = tokio::time::timeout(std::time::Duration::from_secs(2), hash).await;
-    assert!(hash.is_err(), "{hash:?}");
-    cluster.kill(slow);
+    let hash = cluster
+        .try_call::<pb::HashResponse>(slow, "/etcdserverpb.Maintenance/Hash", &())
+        .await;
+    assert!(hash.as_ref().is_err_and(|error| error.contains("use another member")), "{hash:?}");
+    let other = cluster.try_call::<pb::HashResponse>((slow + 1) % 3, "/etcdserverpb.Maintenance/Hash", &());
+    other.await.unwrap();
+    cluster.members[slow].take().unwrap().terminate();
+    assert!(cluster.log(slow).contains("stopping with a stalled WAL"));
     let database = std::fs::read(cluster.specs[slow].data.join("member/snap/db")).unwrap();
     assert!(!database.windows(put.value.len()).any(|bytes| bytes == put.value));
     cluster.restart(slow);

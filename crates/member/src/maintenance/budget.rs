@@ -24,6 +24,8 @@ const IDLE_AFTER: Duration = Duration::from_millis(200);
 pub enum Urgency {
     /// Nothing depends on the job, so it spares even an idle member's disk, which others may share.
     Deferrable,
+    /// The job has ample time, so a busy member keeps nine tenths of its throughput.
+    Early,
     Routine,
     /// The job is too large for the routine share, and works for half of the time.
     Behind,
@@ -43,6 +45,8 @@ impl Urgency {
             Urgency::Hurried
         } else if self == Urgency::Routine && elapsed > interval / 5 {
             Urgency::Behind
+        } else if self == Urgency::Routine && elapsed < interval / 20 {
+            Urgency::Early
         } else {
             self
         }
@@ -64,7 +68,7 @@ impl Budget {
             self.serves_until = now + IDLE_AFTER;
         }
         let is_serving = now < self.serves_until;
-        if is_serving && matches!(urgency, Urgency::Deferrable | Urgency::Routine) {
+        if is_serving && matches!(urgency, Urgency::Deferrable | Urgency::Early | Urgency::Routine) {
             let began = now.saturating_sub(took);
             self.paid_at = (self.paid_at.max(began) + 4 * took).min(now + MAX_PAUSE);
         }
@@ -72,6 +76,7 @@ impl Budget {
         let pause = match urgency {
             Urgency::Deferrable => owed.max(9 * took),
             _ if !is_serving => Duration::ZERO,
+            Urgency::Early => owed.max(11 * took),
             Urgency::Routine => owed,
             Urgency::Behind => took,
             Urgency::Hurried => took / 4,
@@ -108,7 +113,10 @@ mod tests {
 
     #[test]
     fn only_a_deferrable_job_pauses_on_an_idle_member() {
-        assert_eq!(shares([Urgency::Routine, Urgency::Deferrable], false), [100, 10]);
+        assert_eq!(
+            shares([Urgency::Early, Urgency::Routine, Urgency::Deferrable], false),
+            [100, 100, 10]
+        );
     }
 
     #[test]
@@ -120,8 +128,8 @@ mod tests {
             )[0]
         };
         assert_eq!(
-            [share(false, 1), share(false, 3), share(false, 7), share(true, 1)],
-            [25, 50, 80, 80]
+            [share(false, 0), share(false, 1), share(false, 3), share(false, 7), share(true, 0)],
+            [8, 25, 50, 80, 80]
         );
     }
 

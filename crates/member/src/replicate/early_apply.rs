@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - Only committed writes of keys and leases are applied early, and only by a voter.
+//! - Only committed logins and writes of keys and leases are applied early, and only by a voter.
 //! - Nothing that depends on such an entry becomes durable before it: see [`crate::Progress::is_synced`].
 //! - The lead ends after [`MAX_LEAD_BYTES`], and when a sync has taken half an election timeout.
 
@@ -13,6 +13,7 @@ use api::pb::raftpb::{Entry, EntryType};
 
 use super::backlog::summary_of;
 use super::{LogAck, LogBatch, Replicator};
+use crate::Body;
 
 const MAX_LEAD_BYTES: usize = 8 << 20;
 
@@ -33,9 +34,10 @@ pub(super) struct EarlyApply {
     unsynced: VecDeque<Unsynced>,
 }
 
-/// Any other entry can make the applier change files or the membership.
+/// Any other entry can make the applier change files or the membership. A login changes only memory.
 fn is_plain(entry: &Entry) -> bool {
-    entry.r#type() == EntryType::EntryNormal && !summary_of(entry).changes_rules()
+    let summary = summary_of(entry);
+    entry.r#type() == EntryType::EntryNormal && (!summary.changes_rules() || summary.body == Some(Body::Authenticate))
 }
 
 impl EarlyApply {

@@ -172,11 +172,26 @@ impl Commits {
         self.defragment().await.map(drop)
     }
 
+    /// Fails if the WAL, for which a commit waits, is stalled. Other members then have the data that the caller wants.
     async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> CommitCommand) -> Result<T, Status> {
-        let _permit = self.permits.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
-        let (sender, receiver) = oneshot::channel();
-        let stopped = |_| Status::from(Error::Stopped);
-        self.send(command(sender))?;
-        receiver.await.map_err(stopped)
+        let done = async {
+            let _permit = self.permits.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
+            let (sender, receiver) = oneshot::channel();
+            self.send(command(sender))?;
+            receiver.await.map_err(|_| Status::from(Error::Stopped))
+        };
+        let mut done = std::pin::pin!(done);
+        loop {
+            let applied = self.local.progress.applied();
+            if let Ok(result) = tokio::time::timeout(STALL_TIMEOUT, &mut done).await {
+                return result;
+            }
+            if !self.local.progress.is_synced(applied) {
+                return Err(Status::new(
+                    Code::Unavailable,
+                    "etcdserver: this member's WAL is stalled; use another member",
+                ));
+            }
+        }
     }
 }

@@ -39,8 +39,9 @@ impl ClientListeners {
         limiter: ConnectionLimiter,
     ) -> Result<ClientListeners, RunError> {
         let config = &prepared.config;
-        let cores = host::workers();
-        let workers = Workers::start(cores, node.departure.leaving(), || {
+        // The member's other threads need the other half, and fewer event loops get larger batches with fewer wake-ups.
+        let threads = host::workers().div_ceil(2);
+        let workers = Workers::start(threads, node.departure.leaving(), || {
             drop(tokio::spawn(crate::queues::deliver_wakeups()))
         })?;
         for runtime in workers.runtimes() {

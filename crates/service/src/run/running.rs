@@ -272,7 +272,7 @@ impl RunningMember {
     }
 }
 
-/// Stops without draining clients. All acknowledged writes are on disk.
+/// Stops without draining clients. All acknowledged writes are on a quorum's disks.
 impl Drop for RunningMember {
     fn drop(&mut self) {
         if let Some(backup) = self.backup.take() {

@@ -255,14 +255,19 @@ impl Threads {
         let (done, closed) = bounded(1);
         self.raft.execute(RaftCommand::CloseLog(done));
         let is_wal_closed = closed.recv_timeout(STOP_TIMEOUT).is_ok();
+        if !is_wal_closed {
+            let message = "stopping with a stalled WAL; the last writes may be only on the other members";
+            telemetry::log::error(message, &[field("timeout", STOP_TIMEOUT)]);
+        }
         self.apply.close();
         let is_applier_gone = self.applier_running.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Disconnected);
         self.compactions.close();
         let (done, closed) = bounded(1);
-        let is_committed =
-            self.commits.send(CommitCommand::Close(done)).is_ok() && closed.recv_timeout(STOP_TIMEOUT).is_ok();
-        if is_wal_closed
-            && is_applier_gone
+        // The commit would wait for the same WAL.
+        let is_committed = self.commits.send(CommitCommand::Close(done)).is_ok()
+            && is_wal_closed
+            && closed.recv_timeout(STOP_TIMEOUT).is_ok();
+        if is_applier_gone
             && is_committed
             && let Err(error) = self.clean_stop.record()
         {

@@ -66,6 +66,23 @@ fn a_membership_change_and_all_later_entries_wait_for_the_wal() {
 }
 
 #[test]
+fn a_login_holds_back_no_write_but_a_new_user_does() {
+    use api::pb::etcdserverpb::InternalRaftRequest;
+    let is_applied_early = |request: InternalRaftRequest| {
+        let data = Some(prost::Message::encode_to_vec(&request).into());
+        applied(&receive(&mut voter().0, raftpb::Entry { data, ..entry(2, 1) }, 2)) == [2]
+    };
+    assert!(is_applied_early(InternalRaftRequest {
+        authenticate: Some(Default::default()),
+        ..InternalRaftRequest::default()
+    }));
+    assert!(!is_applied_early(InternalRaftRequest {
+        auth_user_add: Some(Default::default()),
+        ..InternalRaftRequest::default()
+    }));
+}
+
+#[test]
 fn a_replaced_write_does_not_let_its_replacement_pass() {
     let (mut replicator, _) = voter();
     receive(&mut replicator, entry(2, 1), 1);
