@@ -62,9 +62,9 @@ Scenarios, with their default options:
   compaction-rate,objects=20000,bytes=10000,seconds=3
                                   the writes of 20 clients to three members while one old version of each object is compacted,
                                   and for so many seconds before and after
-  churn,objects=2000,bytes=10000,cycles=30
-                                  the file of one member whose objects are updated and compacted so often; with the option mixed,
-                                  their sizes vary up to twice that
+  churn,objects=2000,bytes=10000,cycles=30,percent=100
+                                  the file of one member after so many compactions, each after updates of that part of its objects;
+                                  with the option mixed, their sizes vary up to twice that
   rpcs,objects=1,bytes=256,value=256,times=100
                                   the CPU time of three members for each gRPC method. Ranges, watches and lists return so many
                                   objects of so many bytes, and single keys have the size of value
@@ -132,7 +132,7 @@ var scenarios = map[string]scenario{
 	"quiet":           {quiet, map[string]string{"seconds": "5"}},
 	"slow-follower":   {slowFollower, map[string]string{"delay": "30", "seconds": "5"}},
 	"compaction-rate": {compactionRate, map[string]string{"objects": "20000", "bytes": "10000", "seconds": "3"}},
-	"churn":           {churn, map[string]string{"objects": "2000", "bytes": "10000", "cycles": "30", "mixed": off}},
+	"churn":           {churn, map[string]string{"objects": "2000", "bytes": "10000", "cycles": "30", "percent": "100", "mixed": off}},
 	"rpcs":            {rpcs, stageDefaults("100")},
 	"routes":          {routes, stageDefaults("100")},
 	"commands":        {commands, stageDefaults("5")},

@@ -98,14 +98,17 @@ func etcdctl(r run) []figure {
 	return []figure{{"etcdctl get (ms)", median(calls.milliseconds)}}
 }
 
-// churn updates every object in each cycle, in the same random order on both sides, and then compacts.
+// churn updates a part of the objects in each cycle, in the same random order on both sides, and then compacts.
 func churn(r run) []figure {
 	c := startCluster(r, 1)
 	defer c.Close()
 	m, random := c.members[0], rand.New(rand.NewPCG(1, 2))
 	total := c.measure(func() {
-		for range r.number("cycles") {
+		for cycle := range r.number("cycles") {
 			order := random.Perm(r.number("objects"))
+			if cycle > 0 {
+				order = order[:len(order)*r.number("percent")/100]
+			}
 			sizes := slices.Repeat([]int{r.number("bytes")}, len(order))
 			for n := range sizes {
 				if r.has("mixed") {

@@ -78,6 +78,9 @@ enum Phase {
     },
     /// The leaves of a slice are being read, or its deletes take several commits.
     Removing(KeepSet, Slice),
+    /// Pages become free one commit after their deletes. The record of the end is that commit, or the next writes would
+    /// grow the file.
+    Finishing(u32),
     Done(HashKv),
 }
 
@@ -145,6 +148,7 @@ impl CompactJob {
             Phase::Index(compaction) => self.index_slice(compaction)?,
             Phase::Database { keep, from, hash } => self.database_slice(keep, from, hash)?,
             Phase::Removing(keep, slice) => self.remove(keep, slice)?,
+            Phase::Finishing(hash) => self.finish(hash),
             Phase::Done(hash) => self.phase = Phase::Done(hash),
         }
         Ok(match &self.phase {
@@ -219,8 +223,8 @@ impl CompactJob {
                 hash: slice.hash,
             },
             None => {
-                self.finish(deletes.batch, slice.hash);
-                return Ok(());
+                self.needs_commit = self.deleted > 0;
+                Phase::Finishing(slice.hash)
             }
         };
         fail::point("compactBeforeCommitBatch");
@@ -260,8 +264,9 @@ impl CompactJob {
         }
     }
 
-    fn finish(&mut self, mut batch: Batch, hash: u32) {
+    fn finish(&mut self, hash: u32) {
         fail::point("compactBeforeSetFinishedCompact");
+        let mut batch = Batch::new();
         let key = Revision::new(self.revision, 0).to_key();
         batch.put(Bucket::Meta, schema::FINISHED_COMPACT, key.to_vec());
         self.core.backend.append(batch);

@@ -374,7 +374,7 @@ fn compact_randomly(judge: impl Fn(&Member)) {
     }
 }
 
-/// The commits that a compaction waits for, if every second value is obsolete.
+/// The commits that a compaction waits for before its last deletes, if every second value is obsolete.
 fn awaited_commits(value_bytes: usize) -> usize {
     let mut member = cold_member(0);
     (0..200).for_each(|number| put(&mut member, number, value_bytes, 0));
@@ -389,7 +389,23 @@ fn awaited_commits(value_bytes: usize) -> usize {
         }
     }
     assert_eq!(job.deleted(), 100);
-    commits
+    commits - 1
+}
+
+#[test]
+fn the_pages_of_a_compaction_are_free_once_its_end_is_committed() {
+    let mut member = cold_member(0);
+    (0..200).for_each(|_| put(&mut member, 0, 10_000, 0));
+    member.committer.commit().unwrap();
+    let revision = member.store.revision();
+    let mut job = begin_compaction(&mut member, revision);
+    while job.step().unwrap() == Step::More {
+        if job.needs_commit() {
+            member.committer.commit().unwrap();
+        }
+    }
+    member.committer.commit().unwrap();
+    assert!(member.backend.size_in_use() < member.backend.size() / 10);
 }
 
 #[test]
