@@ -24,6 +24,8 @@ const GROWTH_BYTES: u64 = 16 << 20;
 const MAX_RETAINED_BYTES: usize = 64 << 20;
 /// A commit's pages are scattered, and a sync of the WAL would queue after all of them at a device with limited IOPS.
 const WRITES_AT_ONCE: usize = 12;
+/// Each group costs a round trip to the device, so a large commit has larger ones.
+const MAX_WRITE_GROUPS: usize = 8;
 
 /// How a commit allocates pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -323,9 +325,10 @@ fn write_out(writer: &mut Writer, base: &Version, prepared: &mut Prepared) -> Re
         writer.file_len = len;
     }
     prepared.segments.sort_unstable_by_key(|segment| segment.run.start);
+    let group = WRITES_AT_ONCE.max(prepared.segments.len().div_ceil(MAX_WRITE_GROUPS));
     for (written, segment) in prepared.segments.iter().enumerate() {
         let (offset, len) = (segment.run.start * page_size, segment.run.len as usize * handle.page_size);
-        if written > 0 && written % WRITES_AT_ONCE == 0 {
+        if written > 0 && written % group == 0 {
             handle.file.write_back().map_err(failed("write", offset))?;
         }
         let bytes = &prepared.out[segment.at..segment.at + len];

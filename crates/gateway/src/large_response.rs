@@ -83,13 +83,22 @@ fn encode_json(types: Method, message: Encoded) -> Result<Vec<u8>, Status> {
 }
 
 async fn encode_json_offloaded(http: Arc<Http>, types: Method, message: Encoded) -> Result<Encoded, Status> {
-    let (sender, done) = oneshot::channel();
-    let work = move || {
-        let _ = sender.send(encode_json(types, message));
-    };
-    http.rpc.take_time(Box::new(work)).await?;
-    let json = done.await.map_err(|_| Status::from(api::Error::Stopped))?;
+    let json = encode(&http, message.len(), move || encode_json(types, message)).await?;
     json.map(Encoded::from)
+}
+
+/// Runs the encoding of a message of `len` bytes, on another thread if that is large.
+pub(super) async fn encode<T: Send + 'static>(
+    http: &Http,
+    len: usize,
+    encode: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    if len < LARGE_BYTES {
+        return Ok(encode());
+    }
+    let (sender, done) = oneshot::channel();
+    http.rpc.take_time(Box::new(move || drop(sender.send(encode())))).await?;
+    done.await.map_err(|_| api::Error::Stopped.into())
 }
 
 /// A large JSON body, produced one chunk at a time.

@@ -69,10 +69,10 @@ pub(super) async fn run(
         }
         Event::Message(message) => {
             gateway::set_success_headers(&mut response);
-            line(types, &message)
+            line(http, types, message).await
         }
     };
-    tokio::spawn(forward(active, types, line, lines));
+    tokio::spawn(forward(http.clone(), active, types, line, lines));
     response
 }
 
@@ -89,7 +89,12 @@ fn error_line(status: &Status) -> Vec<u8> {
     out
 }
 
-fn line(types: Method, message: &[u8]) -> Line {
+async fn line(http: &Http, types: Method, message: Bytes) -> Line {
+    let encoded = large_response::encode(http, message.len(), move || encode_line(types, &message)).await;
+    encoded.unwrap_or_else(|status| Line::Last(error_line(&status)))
+}
+
+fn encode_line(types: Method, message: &[u8]) -> Line {
     let mut out = Vec::with_capacity(message.len() * 2 + 16);
     out.extend_from_slice(b"{\"result\":");
     match protojson::encode(types.answer, message, Escape::Html, &mut out) {
@@ -102,7 +107,7 @@ fn line(types: Method, message: &[u8]) -> Line {
 }
 
 /// Sends response lines until the call ends or the client disconnects. A disconnect drops the call, which cancels it.
-async fn forward(mut active: ActiveCall, types: Method, first: Line, lines: ChunkSender) {
+async fn forward(http: Arc<Http>, mut active: ActiveCall, types: Method, first: Line, lines: ChunkSender) {
     let mut next = first;
     loop {
         let (text, last) = match next {
@@ -122,7 +127,7 @@ async fn forward(mut active: ActiveCall, types: Method, first: Line, lines: Chun
             () = lines.closed() => return,
         };
         next = match event {
-            Event::Message(message) => line(types, &message),
+            Event::Message(message) => line(&http, types, message).await,
             Event::End(Ok(())) => return,
             Event::End(Err(status)) => Line::Last(error_line(&status)),
         };

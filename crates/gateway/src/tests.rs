@@ -27,6 +27,7 @@ struct Fake {
     stuck: bool,
     /// The messages that a stream sends.
     responses: Vec<Bytes>,
+    offloaded: Mutex<usize>,
     not_ready: bool,
     is_leaderless: bool,
 }
@@ -74,6 +75,7 @@ impl Rpc for Fake {
     }
 
     fn take_time(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<Result<(), Status>> {
+        *self.offloaded.lock() += 1;
         work();
         Box::pin(std::future::ready(Ok(())))
     }
@@ -191,6 +193,19 @@ async fn timeout_ends_a_stream_with_an_error_line() {
         lines,
         "{\"result\":{}}\n{\"error\":{\"code\":4,\"message\":\"context deadline exceeded\"}}\n"
     );
+}
+
+#[tokio::test]
+async fn only_a_large_message_of_a_stream_is_encoded_on_another_thread() {
+    // The field `blob` with 65,536 bytes, and with one.
+    let large = Bytes::from([&[0x1a, 0x80, 0x80, 0x04][..], &vec![0; 1 << 16]].concat());
+    let fake = Fake {
+        responses: vec![large.clone(), Bytes::from_static(&[0x1a, 1, 0]), large],
+        ..Fake::default()
+    };
+    let (http, fake) = http(fake, Options::default());
+    let lines = text(send(&http, post("/v3/maintenance/snapshot", Body::full("{}"))).await).await;
+    assert_eq!((lines.matches("blob").count(), *fake.offloaded.lock()), (3, 2));
 }
 
 /// The client disconnects before or after the first message.

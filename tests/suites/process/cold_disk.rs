@@ -10,7 +10,7 @@ use prost::Message;
 use testkit::cluster::{PUT, RANGE};
 use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect};
-use testkit::wait::wait_for_log;
+use testkit::wait::{ensure, until, wait_for_log};
 use world::{Disk, OpenMode};
 
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
@@ -209,6 +209,22 @@ async fn a_lagging_watch_of_cached_values_needs_no_thread_that_waits_for_the_dis
     let (_requests, mut responses) = watch(&client, "0", 1, 20).await;
     receive_events(&mut responses, 20 * 2000).await;
     assert_eq!(wakeups(), before);
+}
+
+#[tokio::test]
+async fn the_previous_values_of_a_large_deletion_leave_the_event_loop_even_if_they_are_cached() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]).start();
+    let client = connect(&member.endpoint).await.unwrap();
+    put_small_values(&client, 0..KEYS).await;
+    let (_requests, mut responses) = watch(&client, "0", 0, 1).await;
+    responses.message().await.unwrap().unwrap();
+    let wakeups = || sum_over_threads(&member, &["disk-watch"], "status", "voluntary_ctxt_switches:");
+    let before = wakeups();
+    let _: pb::DeleteRangeResponse = call(&client, DELETE, &delete_all(false)).await.unwrap();
+    receive_events(&mut responses, KEYS).await;
+    // The thread sleeps again only after it has handed over its result.
+    until(async || ensure(wakeups() > before, "no thread has run"), || member.log_text()).await;
 }
 
 #[tokio::test]

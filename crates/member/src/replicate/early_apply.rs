@@ -5,7 +5,7 @@
 //!
 //! - Only committed logins and writes of keys and leases are applied early, and only by a voter.
 //! - Nothing that depends on such an entry becomes durable before it: see [`crate::Progress::is_synced`].
-//! - The lead ends after [`MAX_LEAD_BYTES`], and when a sync has taken half an election timeout.
+//! - The lead ends after [`MAX_LEAD_BYTES`], and when an entry has waited half an election timeout for its sync.
 
 use std::collections::VecDeque;
 

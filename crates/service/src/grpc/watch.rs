@@ -213,7 +213,8 @@ impl<'s> ResponseSender<'s> {
 }
 
 /// Appends the hub's responses to `ready`. A lagging stream has to read history, which runs on the read pool so that it
-/// blocks neither this connection's other calls nor this thread's other connections.
+/// blocks neither this connection's other calls nor this thread's other connections. The previous values of a large
+/// transaction leave this thread too.
 async fn poll(
     node: &Arc<Node>,
     caller: &Caller,
@@ -221,8 +222,8 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let is_behind = stream.is_behind();
-    let inline = if is_behind {
+    let (is_behind, has_long_lookup) = (stream.is_behind(), stream.has_long_lookup());
+    let inline = if is_behind || has_long_lookup {
         None
     } else {
         if_cached(|| stream.poll(&node.store, header, ready))
@@ -232,7 +233,6 @@ async fn poll(
         None => {
             // An attempt that meets a cold page keeps the responses before it.
             let polled_so_far = Arc::new(Mutex::new(Vec::new()));
-            let has_long_lookup = stream.has_long_lookup();
             let (store, stream, header, out) = (node.store.clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
             let polled = if is_behind {

@@ -134,8 +134,7 @@ impl Commits {
     pub(crate) async fn compacted(&self, revision: i64) -> Result<(), Status> {
         let is_done = || self.local.store.finished_compaction() >= Some(revision);
         let has_failed = || self.failed_compaction.load(Ordering::Acquire) >= revision;
-        // Cannot fail: `self` owns the sender.
-        let _ = self.compactions.subscribe().wait_for(|_| is_done() || has_failed()).await;
+        self.wait_for_compactions(|_| is_done() || has_failed()).await?;
         if !is_done() {
             let problem = "the compaction stopped at corrupt data";
             return Err(match self.local.has_other_voters() {
@@ -154,8 +153,7 @@ impl Commits {
     /// Reclaims the free space of the database file, online and in small steps. It first waits for running compactions,
     /// because operators usually defragment right after they compact.
     pub(crate) async fn defragment(&self) -> Result<Defragmented, Status> {
-        // Cannot fail: `self` owns the sender.
-        let _ = self.compactions.subscribe().wait_for(|unfinished| *unfinished == 0).await;
+        self.wait_for_compactions(|unfinished| *unfinished == 0).await?;
         self.call(CommitCommand::Defragment).await
     }
 
@@ -172,7 +170,6 @@ impl Commits {
         self.defragment().await.map(drop)
     }
 
-    /// Fails if the WAL, for which a commit waits, is stalled. Other members then have the data that the caller wants.
     async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> CommitCommand) -> Result<T, Status> {
         let done = async {
             let _permit = self.permits.acquire().await.map_err(|_| Status::from(Error::Stopped))?;
@@ -180,13 +177,26 @@ impl Commits {
             self.send(command(sender))?;
             receiver.await.map_err(|_| Status::from(Error::Stopped))
         };
+        self.unless_stalled(done).await?
+    }
+
+    async fn wait_for_compactions(&self, is_done: impl FnMut(&usize) -> bool) -> Result<(), Status> {
+        // The wait itself cannot fail: `self` owns the sender.
+        self.unless_stalled(async { drop(self.compactions.subscribe().wait_for(is_done).await) })
+            .await
+    }
+
+    /// Fails if the WAL, for which every commit waits, is stalled. Other members then have what the caller wants.
+    async fn unless_stalled<T>(&self, done: impl Future<Output = T>) -> Result<T, Status> {
         let mut done = std::pin::pin!(done);
         loop {
             let applied = self.local.progress.applied();
             if let Ok(result) = tokio::time::timeout(STALL_TIMEOUT, &mut done).await {
-                return result;
+                return Ok(result);
             }
             if !self.local.progress.is_synced(applied) {
+                // Go's client repeats a snapshot without showing the error.
+                telemetry::log::warn("failed a call that needs a database commit, because the WAL is stalled", &[]);
                 return Err(Status::new(
                     Code::Unavailable,
                     "etcdserver: this member's WAL is stalled; use another member",

@@ -49,7 +49,7 @@ impl Pools {
         run_with_room(&self.cold.short, client, read).await
     }
 
-    /// For a watch that has met a cold page among the previous values of many events.
+    /// For a watch that needs the previous values of many events.
     pub(crate) async fn read_previous_values<T: Send + 'static>(
         &self,
         client: Client,

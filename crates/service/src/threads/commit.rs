@@ -107,7 +107,8 @@ impl CommitThread {
         match command {
             Some(Ok(command)) => self.execute(command)?,
             Some(Err(_)) => return ControlFlow::Break(()),
-            None if Instant::now() >= inbox.interval_ends => self.end_interval(),
+            // On a slow disk, a waiting command would otherwise lose its turn to commit after commit.
+            None if Instant::now() >= inbox.interval_ends && inbox.commands.is_empty() => self.end_interval(),
             None => return ControlFlow::Continue(has_happened),
         }
         if Instant::now() >= inbox.interval_ends {
