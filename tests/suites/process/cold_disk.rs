@@ -219,7 +219,7 @@ async fn the_previous_values_of_a_large_deletion_leave_the_event_loop_even_if_th
     put_small_values(&client, 0..KEYS).await;
     let (_requests, mut responses) = watch(&client, "0", 0, 1).await;
     responses.message().await.unwrap().unwrap();
-    let wakeups = || sum_over_threads(&member, &["disk-watch"], "status", "voluntary_ctxt_switches:");
+    let wakeups = || sum_over_threads(&member, &["read-"], "status", "voluntary_ctxt_switches:");
     let before = wakeups();
     let _: pb::DeleteRangeResponse = call(&client, DELETE, &delete_all(false)).await.unwrap();
     receive_events(&mut responses, KEYS).await;
@@ -234,11 +234,12 @@ async fn a_lagging_watch_does_not_share_the_threads_of_cold_lists() {
     let member = spec.start();
     let client = connect(&member.endpoint).await.unwrap();
     // The newest events stay in memory.
-    for _ in 0..5 {
-        fill_and_evict(&client, &spec.data).await;
+    for number in 0..4 * KEYS {
+        put(&client, number % KEYS).await;
     }
+    fill_and_evict(&client, &spec.data).await;
     let (_requests, mut responses) = watch(&client, "0", 2, 1).await;
-    receive_events(&mut responses, KEYS).await;
+    receive_events(&mut responses, 5 * KEYS).await;
     assert_eq!(read_by(&member, &["disk-long"]), 0);
     assert!(read_by(&member, &["disk-watch"]) > 0);
 }

@@ -214,7 +214,7 @@ impl<'s> ResponseSender<'s> {
 
 /// Appends the hub's responses to `ready`. A lagging stream has to read history, which runs on the read pool so that it
 /// blocks neither this connection's other calls nor this thread's other connections. The previous values of a large
-/// transaction leave this thread too.
+/// transaction count as history.
 async fn poll(
     node: &Arc<Node>,
     caller: &Caller,
@@ -222,8 +222,8 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let (is_behind, has_long_lookup) = (stream.is_behind(), stream.has_long_lookup());
-    let inline = if is_behind || has_long_lookup {
+    let is_long = stream.is_behind() || stream.has_long_lookup();
+    let inline = if is_long {
         None
     } else {
         if_cached(|| stream.poll(&node.store, header, ready))
@@ -235,10 +235,8 @@ async fn poll(
             let polled_so_far = Arc::new(Mutex::new(Vec::new()));
             let (store, stream, header, out) = (node.store.clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
-            let polled = if is_behind {
+            let polled = if is_long {
                 node.pools.read_history(caller.client(), poll).await?
-            } else if has_long_lookup {
-                node.pools.read_previous_values(caller.client(), poll).await?
             } else {
                 node.pools.read_cold(caller.client(), poll).await?
             };

@@ -49,16 +49,7 @@ impl Pools {
         run_with_room(&self.cold.short, client, read).await
     }
 
-    /// For a watch that needs the previous values of many events.
-    pub(crate) async fn read_previous_values<T: Send + 'static>(
-        &self,
-        client: Client,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Status> {
-        run_with_room(&self.cold.watches, client, read).await
-    }
-
-    /// Like [`Pools::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its
+    /// Like [`Pools::read_long`], for a watch. It waits for room in the pools, because an error ends its
     /// stream.
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,

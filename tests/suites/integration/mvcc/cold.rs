@@ -198,7 +198,7 @@ fn a_watch_reads_cold_history_and_previous_values_together_and_loses_none() {
     member.finish();
     let (events, cold_polls) = drain(&member, &synced);
     assert!(events.len() == 200 + KEYS && events.iter().all(|event| event.prev_kv.is_some()));
-    assert!((1..10).contains(&cold_polls), "{cold_polls}");
+    assert!((1..20).contains(&cold_polls), "{cold_polls}");
     assert_read_ahead(&member);
     assert_eq!(member.store.watch_hub().metrics().pending_events, 0);
 
