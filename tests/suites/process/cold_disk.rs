@@ -234,12 +234,12 @@ async fn a_lagging_watch_does_not_share_the_threads_of_cold_lists() {
     let member = spec.start();
     let client = connect(&member.endpoint).await.unwrap();
     // The newest events stay in memory.
-    for number in 0..4 * KEYS {
-        put(&client, number % KEYS).await;
+    for number in 1000..3000 {
+        put(&client, number).await;
     }
     fill_and_evict(&client, &spec.data).await;
-    let (_requests, mut responses) = watch(&client, "0", 2, 1).await;
-    receive_events(&mut responses, 5 * KEYS).await;
+    let (_requests, mut responses) = watch(&client, "1", 2, 1).await;
+    receive_events(&mut responses, 1000).await;
     assert_eq!(read_by(&member, &["disk-long"]), 0);
     assert!(read_by(&member, &["disk-watch"]) > 0);
 }

@@ -82,7 +82,10 @@ impl CommitThread {
             Some(defrag) => after(defrag.due_at().saturating_sub(self.local.now())),
             None => never(),
         };
-        self.serve(inbox, &defrag_due)?;
+        if self.serve(inbox, &defrag_due)? {
+            // On a slow disk, that is always due, and a command could lose its turn to commit after commit.
+            self.execute_waiting(inbox)?;
+        }
         self.defragment_if_due(inbox)?;
         while !self.defrag_callers.is_empty() {
             self.local.metrics.disk_defrag_inflight.set(1);
@@ -107,8 +110,7 @@ impl CommitThread {
         match command {
             Some(Ok(command)) => self.execute(command)?,
             Some(Err(_)) => return ControlFlow::Break(()),
-            // On a slow disk, a waiting command would otherwise lose its turn to commit after commit.
-            None if Instant::now() >= inbox.interval_ends && inbox.commands.is_empty() => self.end_interval(),
+            None if Instant::now() >= inbox.interval_ends => self.end_interval(),
             None => return ControlFlow::Continue(has_happened),
         }
         if Instant::now() >= inbox.interval_ends {
@@ -133,6 +135,10 @@ impl CommitThread {
     /// Commits and executes commands until `event`, and then those that are still waiting.
     fn serve_until<T>(&mut self, inbox: &mut Inbox<'_>, event: &Receiver<T>) -> ControlFlow<()> {
         while !self.serve(inbox, event)? {}
+        self.execute_waiting(inbox)
+    }
+
+    fn execute_waiting(&mut self, inbox: &Inbox<'_>) -> ControlFlow<()> {
         inbox
             .commands
             .try_iter()
