@@ -30,8 +30,7 @@ const COLUMNS: [(&str, &str); 9] = [
 pub(crate) const STATUS: Run = |context| Box::pin(status(context));
 /// A scheduled job with a mistyped subcommand must not succeed.
 pub(crate) const UNKNOWN: Run = |_| {
-    let text =
-        "etcdctl backup needs a subcommand: status or now. etcdutl backup has list, verify, history, export and retire";
+    let text = "etcdctl backup needs a subcommand: status or now. etcdutl backup has list, verify, drill, history, export and retire";
     Box::pin(std::future::ready(Err(Exit::arguments(text))))
 };
 pub(crate) const NOW: Run = |context| Box::pin(now(context));

@@ -12,7 +12,7 @@
 //! | `restore` | creates a data directory for a new cluster from a snapshot or a backup |
 //! | `recover` | creates a one-member cluster from the survivors of a lost quorum |
 //! | `in_place` | exchanges a stopped member's files: `recover --in-place`, `rejoin` and `recover --undo` |
-//! | `backup` | lists, verifies, searches and exports continuous backups |
+//! | `backup` | lists, verifies, searches, exports and rehearses continuous backups |
 //! | `status`, `hashkv`, `keys` | inspect a database file |
 //! | `defrag`, `migrate` | change the database of a stopped member |
 //! | `files` | opens database files, and explains why one cannot be opened |
@@ -36,7 +36,9 @@ mod recover;
 mod restore;
 mod status;
 
-pub use backup::{Changes, Reached, Until, backup_changes, export_backup, list_backups, verify_backup, verify_target};
+pub use backup::{
+    Changes, Intact, Reached, Until, backup_changes, export_backup, list_backups, verify_backup, verify_target,
+};
 pub use commands::{ETCDUTL, RESTORE_FLAGS, Run, main, run_restore, run_status};
 pub use defrag::defrag;
 pub use failure::Failure;

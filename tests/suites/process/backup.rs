@@ -1,5 +1,6 @@
 //! Continuous backup of real members: point-in-time recovery, restoring a lost cluster, retention and repair.
 
+mod drills;
 mod forks;
 mod protections;
 

@@ -6,6 +6,7 @@ mod directory;
 mod listing;
 mod location;
 mod providers;
+mod read_only;
 mod transport;
 
 use std::io::{self, Read, Write};
@@ -154,6 +155,13 @@ impl Target {
     #[must_use]
     pub fn sealed_for(self, recipients: Recipients) -> Target {
         Target { recipients, ..self }
+    }
+
+    /// The same target, refusing every change.
+    #[must_use]
+    pub fn read_only(self) -> Target {
+        let store = Arc::new(read_only::ReadOnly(self.store));
+        Target { store, ..self }
     }
 
     /// The same target, restricted to one history or to none.

@@ -28,6 +28,16 @@ pub(crate) struct Selection {
     pub dated_revision: Option<i64>,
 }
 
+impl Selection {
+    /// No entry after this one is selected.
+    pub(super) fn last_index(&self) -> u64 {
+        match self.until {
+            Until::Index(index) => index,
+            _ => self.history.tip(),
+        }
+    }
+}
+
 impl Catalog {
     pub(crate) fn open(target: Target) -> Result<Catalog, Failure> {
         let all = History::list_all(&target.with_history(None)).map_err(target_error)?;
@@ -90,6 +100,28 @@ impl Catalog {
             until,
             dated_revision,
         })
+    }
+
+    /// The histories whose changes have led to the selected one, oldest first, each until its last such entry.
+    pub(crate) fn lineage(&self, selection: Selection) -> Vec<Selection> {
+        let histories = self.histories();
+        let parent_of = |child: &Selection| {
+            let link = child.history.parent()?;
+            let parent = histories.iter().find(|history| history.name == link.parent)?;
+            let last = match link.relation {
+                Relation::Continues => link.tip.min(child.last_index()),
+                Relation::Restored | Relation::Replaces => link.index,
+            };
+            Some(Selection {
+                target: self.target.clone(),
+                history: (*parent).clone(),
+                until: Until::Index(last.min(parent.tip())),
+                dated_revision: None,
+            })
+        };
+        let mut lineage = Vec::from_iter(std::iter::successors(Some(selection), parent_of));
+        lineage.reverse();
+        lineage
     }
 
     fn newest<'h>(&self, histories: &[&'h History]) -> Result<&'h History, Failure> {

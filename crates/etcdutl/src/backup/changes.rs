@@ -2,10 +2,8 @@
 //! a temporary database.
 
 use std::ops::ControlFlow;
-use std::os::fd::AsRawFd;
-use std::path::PathBuf;
 
-use ::backup::format_millis;
+use ::backup::{Relation, SnapshotObject, format_millis};
 use api::Revision;
 use backend::{Bucket, RevisionKey};
 use compat::table::{self, Style};
@@ -15,11 +13,13 @@ use lifecycle::OfflineApplier;
 use mvcc::kv::Kv;
 use world::DynDisk;
 
-use super::replay::Replay;
-use super::{Catalog, Until};
+use super::replay::{Replay, TemporaryFile};
+use super::{Catalog, Selection, Until};
 use crate::Failure;
 use crate::log::Logger;
 use crate::print::{Format, printable};
+
+const GAP: &str = "the backup has a gap: changes after this revision may be missing or have no time";
 
 /// Which changes to show.
 pub struct Changes<'c> {
@@ -43,12 +43,16 @@ struct Collector<'c> {
     rows: Vec<Row>,
     /// The last revision that was examined.
     revision: i64,
+    /// The snapshot at which the replay began, and the time of its last entry.
+    first: Option<SnapshotObject>,
+    last_time: Option<u64>,
 }
 
 impl Collector<'_> {
     /// Records the revisions that the database has gained.
     fn collect(&mut self, database: &OfflineApplier, time: Option<u64>) -> Result<(), Failure> {
         let from = Revision::new(self.revision + 1, 0).to_key();
+        self.last_time = time.or(self.last_time);
         let is_new = database.revision() > self.revision;
         self.revision = self.revision.max(database.revision());
         if !is_new || (self.filter.since.is_some() && time < self.filter.since) {
@@ -73,9 +77,66 @@ impl Collector<'_> {
         });
         scanned.map_err(|error| Failure::new(error.to_string()))
     }
+
+    fn precedes_period(&self, snapshot: &SnapshotObject) -> bool {
+        self.filter.since.is_some_and(|since| snapshot.taken.millis() < since)
+    }
+
+    /// Replays one history, from the last snapshot that skips no wanted change.
+    fn replay(&mut self, replay: &Replay<'_>) -> Result<(), Failure> {
+        let (history, last) = (&replay.selection.history, replay.selection.last_index());
+        let snapshots = &history.snapshots[..history.snapshots.partition_point(|it| it.index <= last)];
+        let first = snapshots
+            .iter()
+            .rposition(|it| self.precedes_period(it) || it.revision <= self.revision);
+        let mut index = None;
+        // After a gap, the replay resumes at the next snapshot.
+        for snapshot in &snapshots[first.unwrap_or(0)..] {
+            if index >= Some(snapshot.index) {
+                continue;
+            }
+            replay.download(snapshot)?;
+            let opened = OfflineApplier::open_own(replay.disk, replay.path);
+            let opened = opened.map_err(|error| Failure::new(error.to_string()))?;
+            let is_restored = index.is_none() && history.parent().is_some_and(|it| it.relation != Relation::Continues);
+            if self.first.is_some() && (is_restored || snapshot.revision > self.revision) {
+                let message = match is_restored {
+                    true => {
+                        "the cluster was restored or recovered: changes that it lost after this revision are omitted"
+                    }
+                    false => GAP,
+                };
+                (replay.logger)(Level::Warn, message, &[field("revision", self.revision)]);
+            }
+            self.first.get_or_insert_with(|| snapshot.clone());
+            self.collect(&opened, None)?;
+            drop(opened);
+            let end = replay.run(&mut snapshot.point(), last, &mut |database, mark| {
+                self.collect(database, mark.map(|mark| mark.time)).map(ControlFlow::Continue)
+            })?;
+            index = Some(end.index);
+        }
+        if index < Some(last) && self.first.is_some() {
+            (replay.logger)(Level::Warn, GAP, &[field("revision", self.revision)]);
+        }
+        Ok(())
+    }
+
+    fn log_period(&self, logger: Logger) {
+        let Some(first) = &self.first else { return };
+        let from = first.taken.millis().max(self.filter.since.unwrap_or(0));
+        let until = self.last_time.unwrap_or(first.taken.millis());
+        let period = [
+            field("from", format_millis(from)),
+            field("until", format_millis(until)),
+            field("until-revision", self.revision),
+            field("changes", self.rows.len()),
+        ];
+        logger(Level::Info, "searched this period of the backup", &period);
+    }
 }
 
-/// Lists the changes in the current history, oldest first.
+/// Lists the changes that have led to the latest restore point, oldest first.
 ///
 /// # Errors
 /// The backup cannot be read.
@@ -87,49 +148,34 @@ pub fn backup_changes(
     logger: Logger,
 ) -> Result<String, Failure> {
     let catalog = Catalog::open(super::open(url, logger)?)?;
-    let selection = catalog.select(Until::Newest)?;
-    let history = &selection.history;
-    if catalog.histories().len() > 1 {
-        let message = "showing the current history only: for an earlier one, use its URL from etcdutl backup list";
-        logger(Level::Info, message, &[display("history", &history.name)]);
-    }
-    // The file is unlinked, so an interrupted command leaves no copy of the data.
-    let file = tempfile::tempfile().map_err(|error| Failure::new(format!("a temporary file: {error}")))?;
-    let replay = Replay {
-        selection: &selection,
-        disk,
-        path: &PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd())),
-        logger,
+    let lineage = catalog.lineage(catalog.select(Until::Newest)?);
+    let mut collector = Collector {
+        filter,
+        rows: Vec::new(),
+        revision: 0,
+        first: None,
+        last_time: None,
     };
-    let first = filter
-        .since
-        .and_then(|since| history.snapshots.iter().rposition(|s| s.taken.millis() < since));
-    let (rows, revision, mut index) = (Vec::new(), 0, None);
-    let mut collector = Collector { filter, rows, revision };
-    // After a gap, the replay resumes at the next snapshot.
-    for snapshot in &history.snapshots[first.unwrap_or(0)..] {
-        if index >= Some(snapshot.index) {
-            continue;
+    let reaches_back = |it: &Selection| it.history.snapshots.first().is_some_and(|it| collector.precedes_period(it));
+    let mut needed = lineage[lineage.iter().rposition(reaches_back).unwrap_or(0)..].iter().peekable();
+    let file = TemporaryFile::new()?;
+    while let Some(selection) = needed.next() {
+        let replay = Replay {
+            selection,
+            disk,
+            path: &file.path,
+            logger,
+        };
+        match collector.replay(&replay) {
+            // After a key rotation, the given key may decrypt only the later histories.
+            Err(failure) if needed.peek().is_some() => {
+                let fields = [display("history", &selection.history.name), field("problem", failure.text)];
+                logger(Level::Warn, "the changes of an earlier history are missing", &fields);
+            }
+            result => result?,
         }
-        replay.download(snapshot)?;
-        let opened = OfflineApplier::open_own(disk, replay.path).map_err(|error| Failure::new(error.to_string()));
-        collector.collect(&opened?, None)?;
-        let end = replay.run(&mut snapshot.point(), history.tip(), &mut |database, mark| {
-            collector.collect(database, mark.map(|mark| mark.time)).map(ControlFlow::Continue)
-        })?;
-        if end.index < history.tip() {
-            let message = "the backup has a gap: changes after this revision may be missing or have no time";
-            logger(Level::Warn, message, &[field("revision", end.revision)]);
-        }
-        index = Some(end.index);
     }
-    if collector.rows.is_empty() {
-        logger(
-            Level::Info,
-            "the backup holds no such change",
-            &[field("key", printable(filter.key))],
-        );
-    }
+    collector.log_period(logger);
     Ok(print(&collector.rows, format))
 }
 

@@ -2,18 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use ::backup::format_millis;
 use world::{DynDisk, OpenMode};
 
 use super::{Catalog, Reached, Selection, Until};
 use crate::log::Logger;
 use crate::{Failure, files, restore};
 
-/// Writes the file, and returns a line that names its restore point.
+/// Writes the file, and returns its restore point.
 ///
 /// # Errors
 /// The file exists, or the point cannot be restored. The partial file is removed.
-pub fn export_backup(disk: &DynDisk, url: &str, until: Until, file: &Path, logger: Logger) -> Result<String, Failure> {
+pub fn export_backup(disk: &DynDisk, url: &str, until: Until, file: &Path, logger: Logger) -> Result<Reached, Failure> {
     if disk.exists(file).unwrap_or(false) {
         return Err(
             Failure::new(format!("{} exists", file.display())).advise("Choose another file name, or remove this file")
@@ -23,14 +22,7 @@ pub fn export_backup(disk: &DynDisk, url: &str, until: Until, file: &Path, logge
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    let reached = write(disk, &selection, &part, file, logger).inspect_err(|_| drop(disk.remove_file(&part)))?;
-    Ok(format!(
-        "Exported revision {} of history {}, written at {}, to {}\n",
-        reached.revision,
-        reached.history,
-        format_millis(reached.time),
-        file.display()
-    ))
+    write(disk, &selection, &part, file, logger).inspect_err(|_| drop(disk.remove_file(&part)))
 }
 
 fn write(disk: &DynDisk, selection: &Selection, part: &Path, file: &Path, logger: Logger) -> Result<Reached, Failure> {

@@ -6,11 +6,12 @@
 //! | `time` | resolves a time within one history |
 //! | `replay` | builds the database of a restore point |
 //! | `download` | reads and checks objects, several at a time |
-//! | `list`, `verify`, `changes`, `export` | the subcommands of `backup` |
+//! | `list`, `verify`, `changes`, `export`, `drill`, `retire` | the subcommands of `backup` |
 
 mod catalog;
 mod changes;
 mod download;
+mod drill;
 mod export;
 mod list;
 mod replay;
@@ -18,6 +19,7 @@ mod retire;
 mod time;
 mod verify;
 
+pub(crate) use drill::drill;
 pub(crate) use retire::retire;
 
 pub(crate) use list::{end, summary};
@@ -31,7 +33,7 @@ pub(crate) use catalog::{Catalog, Selection};
 pub use changes::{Changes, backup_changes};
 pub use export::export_backup;
 pub use list::list_backups;
-pub use verify::{verify_backup, verify_target};
+pub use verify::{Intact, verify_backup, verify_target};
 
 /// The requested restore point of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,13 +61,31 @@ impl std::fmt::Display for Until {
 }
 
 /// The restore point that a restore or an export has reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Reached {
+    #[serde(serialize_with = "as_text")]
     pub history: HistoryName,
     pub index: u64,
     pub revision: i64,
     /// When its last entry was applied, in milliseconds since 1970.
+    #[serde(serialize_with = "as_time")]
     pub time: u64,
+}
+
+fn as_text<S: serde::Serializer>(name: &HistoryName, out: S) -> Result<S::Ok, S::Error> {
+    out.collect_str(name)
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // serde's signature
+fn as_time<S: serde::Serializer>(millis: &u64, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(&format_millis(*millis))
+}
+
+impl std::fmt::Display for Reached {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let time = format_millis(self.time);
+        write!(out, "revision {} of history {}, written at {time}", self.revision, self.history)
+    }
 }
 
 impl Reached {
@@ -79,8 +99,12 @@ impl Reached {
     }
 }
 
-/// Opens a backup's URL, and reports the parts that have no effect.
+/// Opens a backup's URL for reading, and reports the parts that have no effect.
 pub(crate) fn open(url: &str, logger: Logger) -> Result<Target, Failure> {
+    open_to_change(url, logger).map(Target::read_only)
+}
+
+fn open_to_change(url: &str, logger: Logger) -> Result<Target, Failure> {
     let target = Target::open_with_long_retries(url).map_err(Failure::arguments)?;
     for warning in target.warnings() {
         logger(Level::Warn, "part of the backup's URL has no effect", &[field("problem", warning)]);

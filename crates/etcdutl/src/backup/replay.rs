@@ -1,7 +1,8 @@
 //! Builds the database of a restore point: downloads a snapshot, and applies the entries after it as a member does.
 
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
 
 use ::backup::{History, Mark, Point, Segment, SegmentObject, SnapshotObject};
 use compat::zap::{Level, field};
@@ -28,6 +29,20 @@ pub(crate) struct Replay<'r> {
     pub disk: &'r DynDisk,
     pub path: &'r Path,
     pub logger: Logger,
+}
+
+/// A database file in `TMPDIR`. It is unlinked, so an interrupted command leaves no copy of the data.
+pub(super) struct TemporaryFile {
+    pub path: PathBuf,
+    _open: std::fs::File,
+}
+
+impl TemporaryFile {
+    pub(super) fn new() -> Result<TemporaryFile, Failure> {
+        let file = tempfile::tempfile().map_err(|error| Failure::new(format!("a temporary file: {error}")))?;
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
+        Ok(TemporaryFile { path, _open: file })
+    }
 }
 
 /// The state of one pass over the segments.

@@ -10,7 +10,7 @@ use crate::{Failure, log};
 /// # Errors
 /// The URL names no history, or one that must stay.
 pub(crate) fn retire(url: &str) -> Result<String, Failure> {
-    let target = super::open(url, log::log_line)?;
+    let target = super::open_to_change(url, log::log_line)?;
     let Some(name) = target.history() else {
         return Err(
             Failure::arguments("the URL must end with a history's name").advise("etcdutl backup list shows them")

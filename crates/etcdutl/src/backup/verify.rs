@@ -11,11 +11,31 @@ use super::{Catalog, target_error};
 use crate::progress::Progress;
 use crate::{Failure, log};
 
-/// Verifies a backup, and returns a line for each intact history.
+/// A history in which nothing is corrupt or missing.
+#[derive(Debug, serde::Serialize)]
+pub struct Intact {
+    history: String,
+    objects: usize,
+    size: u64,
+}
+
+impl std::fmt::Display for Intact {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        writeln!(
+            out,
+            "{} is intact: {} objects, {}",
+            self.history,
+            self.objects,
+            sizes::text(self.size)
+        )
+    }
+}
+
+/// Verifies a backup.
 ///
 /// # Errors
 /// Objects are corrupt or missing, each listed on its own line, or the target cannot be read.
-pub fn verify_backup(url: &str) -> Result<String, Failure> {
+pub fn verify_backup(url: &str) -> Result<Vec<Intact>, Failure> {
     verify_target(super::open(url, log::log_line)?)
 }
 
@@ -23,9 +43,9 @@ pub fn verify_backup(url: &str) -> Result<String, Failure> {
 ///
 /// # Errors
 /// As [`verify_backup`].
-pub fn verify_target(target: Target) -> Result<String, Failure> {
+pub fn verify_target(target: Target) -> Result<Vec<Intact>, Failure> {
     let catalog = Catalog::open(target)?;
-    let (mut intact, mut faults, mut unread) = (String::new(), Vec::new(), None);
+    let (mut intact, mut faults, mut unread) = (Vec::new(), Vec::new(), None);
     let histories = catalog.histories();
     for history in &histories {
         // After a key rotation, the given key may decrypt only the later histories.
@@ -44,13 +64,16 @@ pub fn verify_target(target: Target) -> Result<String, Failure> {
             ));
         }
         if found.is_empty() {
-            let count = history.snapshots.len() + history.segments.len();
-            intact += &format!("{} is intact: {count} objects, {}\n", history.name, sizes::text(history.bytes));
+            intact.push(Intact {
+                history: history.name.to_string(),
+                objects: history.snapshots.len() + history.segments.len(),
+                size: history.bytes,
+            });
         }
         faults.extend(found);
     }
     if let Some(failure) = unread {
-        let others = intact + &faults.join("\n");
+        let others = intact.iter().map(Intact::to_string).collect::<String>() + &faults.join("\n");
         return Err(if others.is_empty() {
             failure
         } else {
@@ -127,13 +150,17 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
     } else {
         history
     };
-    for gap in current.gaps() {
-        faults.push(format!("{target}/{name}: the entries {} to {} are missing", gap.first, gap.last));
-    }
+    faults.extend(missing_entries(target, current));
     for unknown in &history.unknown {
         faults.push(format!("{target}/{name}/{} is not a backup object", unknown.escape_debug()));
     }
     Ok(faults)
+}
+
+pub(super) fn missing_entries(target: &Target, history: &History) -> Vec<String> {
+    let gaps = history.gaps().into_iter();
+    gaps.map(|gap| format!("{target}/{}: the entries {} to {} are missing", history.name, gap.first, gap.last))
+        .collect()
 }
 
 /// The running hashes that object names state, by index.

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use ::backup::{Moment, with_identity};
 use compat::cobra::{Arguments, Command, Flag, Kind, Values};
 use compat::duration::GoDuration;
+use compat::gojson;
 use compat::zap::{Level, field};
 
 use super::{Run, disk};
@@ -84,6 +85,25 @@ pub(crate) const BACKUP: Command<Run> = Command {
             flags: &[IDENTITY, TO_REVISION, TO_TIME, TO_INDEX],
             run: Some(run_export),
             ..Command::new("export <URL> <filename>", "Exports a restore point of a backup as a snapshot file")
+        },
+        Command {
+            long: "Restores a point of a backup into a temporary file in TMPDIR, and checks the result against what the \
+                   cluster has recorded. It only reads the target.\n\nIt exits with 1 unless every check succeeds.",
+            arguments: Arguments::Exactly(1),
+            flags: &[
+                IDENTITY,
+                TO_REVISION,
+                TO_TIME,
+                TO_INDEX,
+                Flag::new(
+                    "max-age",
+                    Kind::Text,
+                    "",
+                    "Fail if the restore point is older than this duration, such as 5m or 2d",
+                ),
+            ],
+            run: Some(run_drill),
+            ..Command::new("drill <URL>", "Proves that a backup can be restored, and reports its age")
         },
         Command {
             long: "Deletes one history, which the URL must name. Members never delete that of another cluster, because it may \
@@ -170,7 +190,7 @@ pub(crate) fn run_restore(request: Restore, flags: &Values) -> Result<(), Failur
 /// A scheduled job with a mistyped subcommand must not succeed.
 fn run_unknown(_: &[OsString], _: &Values) -> Result<String, Failure> {
     Err(
-        Failure::arguments("etcdutl backup needs a subcommand: list, verify, history or export")
+        Failure::arguments("etcdutl backup needs a subcommand: list, verify, drill, history, export or retire")
             .advise("See also etcdutl snapshot restore, etcdctl backup status and etcdctl backup now"),
     )
 }
@@ -185,7 +205,35 @@ fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
 }
 
 fn run_verify(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    backup::verify_backup(&url(&arguments[0], flags))
+    let intact = backup::verify_backup(&url(&arguments[0], flags))?;
+    Ok(match is_json(flags) {
+        true => gojson::encode(&intact) + "\n",
+        false => intact.iter().map(ToString::to_string).collect(),
+    })
+}
+
+fn is_json(flags: &Values) -> bool {
+    flags.text("write-out") == "json"
+}
+
+fn run_drill(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    // An empty age is an unset shell variable, and must not switch the check off.
+    let max_age = flags.given("max-age").then(|| flags.text("max-age")).map(|text| {
+        let age = GoDuration::parse_with_days(text)
+            .ok()
+            .map(|age| age.to_std())
+            .filter(|age| !age.is_zero());
+        age.ok_or_else(|| Failure::arguments(format!("--max-age={text:?}: expected a duration such as 5m or 2d")))
+    });
+    let url = url(&arguments[0], flags);
+    let report = backup::drill(&disk(), &url, until(flags)?, max_age.transpose()?, log::log_line);
+    let text = report.print(is_json(flags));
+    if report.passed {
+        return Ok(text);
+    }
+    // The exit status tells the verdict also if nobody reads the report.
+    let _ = compat::output::to_stdout(text.as_bytes());
+    Err(Failure::new("the drill has failed"))
 }
 
 fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
@@ -216,11 +264,10 @@ fn since(text: &str) -> Result<Option<u64>, Failure> {
 }
 
 fn run_export(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
-    backup::export_backup(
-        &disk(),
-        &url(&arguments[0], flags),
-        until(flags)?,
-        Path::new(&arguments[1]),
-        log::log_line,
-    )
+    let (url, file) = (url(&arguments[0], flags), Path::new(&arguments[1]));
+    let reached = backup::export_backup(&disk(), &url, until(flags)?, file, log::log_line)?;
+    Ok(match is_json(flags) {
+        true => gojson::encode(&reached) + "\n",
+        false => format!("Exported {reached}, to {}\n", file.display()),
+    })
 }
