@@ -48,7 +48,7 @@ impl Fixture {
 fn format_1_lists_verifies_restores_and_exports() {
     for kind in ["plain", "encrypted"] {
         let fixture = Fixture::unpack(kind);
-        assert!(etcdutl::verify_backup(&fixture.url).unwrap().contains("is intact"));
+        assert!(etcdutl::verify_backup(&fixture.url).unwrap()[0].to_string().contains("is intact"));
         let listed: Value = serde_json::from_str(&etcdutl::list_backups(&fixture.url, Format::Json).unwrap()).unwrap();
         let time = |text: &Value| Until::Time(Moment::read_millis(text.as_str().unwrap()).unwrap());
         for (name, until, point) in [
@@ -154,7 +154,7 @@ fn segments_of_two_clusters_neither_verify_nor_restore() {
         std::fs::write(history.join(file), bytes).unwrap();
     };
     append_after(17);
-    assert!(etcdutl::verify_backup(&fixture.url).unwrap().contains("is intact"));
+    assert!(etcdutl::verify_backup(&fixture.url).unwrap()[0].to_string().contains("is intact"));
     append_after(18);
     let failure = etcdutl::verify_backup(&fixture.url).unwrap_err();
     assert!(failure.text.contains("two clusters wrote to it, from index 18"), "{failure:?}");
