@@ -226,7 +226,7 @@ fn run_drill(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
         age.ok_or_else(|| Failure::arguments(format!("--max-age={text:?}: expected a duration such as 5m or 2d")))
     });
     let url = url(&arguments[0], flags);
-    let report = backup::drill(&disk(), &url, until(flags)?, max_age.transpose()?, log::log_line);
+    let report = backup::drill(&temporary_disk(), &url, until(flags)?, max_age.transpose()?, log::log_line);
     let text = report.print(is_json(flags));
     if report.passed {
         return Ok(text);
@@ -243,9 +243,12 @@ fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         is_prefix: flags.flag("prefix"),
         since: since(flags.text("since"))?,
     };
-    // The database is temporary, so it needs no fsync.
-    let disk: world::DynDisk = std::sync::Arc::new(world::OsDisk::without_sync());
-    backup::backup_changes(&disk, &url(&arguments[0], flags), &filter, format, log::log_line)
+    backup::backup_changes(&temporary_disk(), &url(&arguments[0], flags), &filter, format, log::log_line)
+}
+
+/// A temporary database needs no fsync.
+fn temporary_disk() -> world::DynDisk {
+    std::sync::Arc::new(world::OsDisk::without_sync())
 }
 
 fn millis_ago(time: Duration) -> Option<u64> {
