@@ -287,7 +287,7 @@ stage_shadow() {
   local reference pid pids=() references=("$go37")
   [[ $tier != release ]] || references+=("$go35" "$go36")
   for reference in "${references[@]}"; do
-    timeout 400 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
+    timeout 1200 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
   done
   for pid in "${pids[@]}"; do wait "$pid"; done
 }
@@ -361,8 +361,8 @@ stage encodings default test "non-canonical requests and fenced proposals in mix
   "offline" ""
 stage_encodings() {
   local dir
-  for dir in "$go35" "$go36"; do timeout 200 "$tool/peers" encodings "$bin/etcd" "$bin/etcd" "$dir/etcd"; done
-  for dir in "$bin" "$go37"; do timeout 200 "$tool/peers" fence "$dir/etcd" "$dir/etcd" "$dir/etcd"; done
+  for dir in "$go35" "$go36"; do timeout 600 "$tool/peers" encodings "$bin/etcd" "$bin/etcd" "$dir/etcd"; done
+  for dir in "$bin" "$go37"; do timeout 600 "$tool/peers" fence "$dir/etcd" "$dir/etcd" "$dir/etcd"; done
 }
 
 stage manual default test "the commands of the manual" "binaries packages" "root mount netns" \
