@@ -118,6 +118,9 @@ func (t *traffic) phases(apiServerStart span, idle *timeline) []figure {
 		}
 		p99 = percentile(writes, 99)
 		figures = append(figures, figure{"p99 write " + name + " (ms)", p99}, figure{"longest write " + name + " (ms)", slices.Max(writes)})
+		if reads := t.reads.where(includes); len(reads) > 0 {
+			figures = append(figures, figure{"p99 get " + name + " (ms)", percentile(reads, 99)})
+		}
 		if samples := idle.where(includes); len(samples) > 0 {
 			figures = append(figures, figure{"idle CPU " + name + " (%)", mean(samples)})
 		}

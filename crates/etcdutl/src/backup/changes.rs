@@ -98,7 +98,7 @@ impl Collector<'_> {
             replay.download(snapshot)?;
             let opened = OfflineApplier::open_own(replay.disk, replay.path);
             let opened = opened.map_err(|error| Failure::new(error.to_string()))?;
-            let is_restored = index.is_none() && history.parent().is_some_and(|it| it.relation != Relation::Continues);
+            let is_restored = index.is_none() && history.parent().is_some_and(|it| it.relation == Relation::Restored);
             if self.first.is_some() && (is_restored || snapshot.revision > self.revision) {
                 let message = match is_restored {
                     true => {
@@ -136,6 +136,12 @@ impl Collector<'_> {
     }
 }
 
+/// Why the caller may not read a history. Any other error ends the replay later.
+fn denial(Selection { target, history, .. }: &Selection) -> Option<std::io::Error> {
+    let opened = target.open_object(&format!("{}/{}", history.name, history.snapshots.first()?.file));
+    opened.err().filter(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
 /// Lists the changes that have led to the latest restore point, oldest first.
 ///
 /// # Errors
@@ -157,23 +163,22 @@ pub fn backup_changes(
         last_time: None,
     };
     let reaches_back = |it: &Selection| it.history.snapshots.first().is_some_and(|it| collector.precedes_period(it));
-    let mut needed = lineage[lineage.iter().rposition(reaches_back).unwrap_or(0)..].iter().peekable();
+    let mut needed = &lineage[lineage.iter().rposition(reaches_back).unwrap_or(0)..];
+    // After a key rotation, the given keys may decrypt only the later histories. The period then begins with those.
+    let mut ancestors = needed[..needed.len() - 1].iter().enumerate().rev();
+    if let Some((at, denial)) = ancestors.find_map(|(at, it)| Some((at, denial(it)?))) {
+        let fields = [display("history", &needed[at].history.name), display("problem", &denial)];
+        logger(Level::Warn, "an earlier history is not searched", &fields);
+        needed = &needed[at + 1..];
+    }
     let file = TemporaryFile::new()?;
-    while let Some(selection) = needed.next() {
-        let replay = Replay {
+    for selection in needed {
+        collector.replay(&Replay {
             selection,
             disk,
             path: &file.path,
             logger,
-        };
-        match collector.replay(&replay) {
-            // After a key rotation, the given key may decrypt only the later histories.
-            Err(failure) if needed.peek().is_some() => {
-                let fields = [display("history", &selection.history.name), field("problem", failure.text)];
-                logger(Level::Warn, "the changes of an earlier history are missing", &fields);
-            }
-            result => result?,
-        }
+        })?;
     }
     collector.log_period(logger);
     Ok(print(&collector.rows, format))

@@ -3,14 +3,17 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ::backup::{History, SnapshotObject};
+use ::backup::Point;
 use compat::gojson;
+use lifecycle::OfflineApplier;
+use mvcc::HashKv;
 use world::DynDisk;
 
+use super::download::Unreadable;
 use super::replay::{Replay, TemporaryFile};
-use super::{Catalog, Reached, Selection, Until, target_error, verify};
+use super::{Catalog, Reached, Until, verify};
 use crate::log::Logger;
-use crate::{Failure, files, hashkv, status};
+use crate::{Failure, files, status};
 
 #[derive(Default, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -55,79 +58,31 @@ impl Report {
         status::check_pages(&files::open_to_read(disk, &file.path)?.begin_read())?;
         self.evidence
             .push("the objects match their checksums, and the database's pages are intact".to_owned());
-        self.check_entries(&selection, reached)?;
+        let missing = verify::missing_entries(&selection.target, &selection.history, false)?;
+        if missing.is_empty() {
+            self.evidence.push("the history lacks no Raft entry".to_owned());
+        }
+        self.problems.extend(missing);
         let replay = Replay {
             selection: &selection,
             disk,
             path: &file.path,
             logger,
         };
-        self.compare_with_snapshot(&replay, reached)
-    }
-
-    fn check_entries(
-        &mut self,
-        Selection { target, history, .. }: &Selection,
-        reached: Reached,
-    ) -> Result<(), Failure> {
-        // Members merge segments during a listing, so only a gap that a second one shows too is real.
-        let missing = match history.gaps().is_empty() {
-            true => Vec::new(),
-            false => verify::missing_entries(target, &History::list(target, history.name).map_err(target_error)?),
-        };
-        if missing.is_empty() {
-            self.evidence.push("the history lacks no Raft entry".to_owned());
+        let confirmed = confirm(&replay, reached)?;
+        if confirmed.is_empty() {
+            let text = "nothing that the cluster has recorded confirms the result";
+            return Err(Failure::new(text).advise("Run etcdctl backup now, and repeat the drill"));
         }
-        self.problems.extend(missing);
-        // A recorded revision is only a bound within a segment, or while a backlog is uploaded.
-        match history.revision_bound(reached.index) {
-            Some(recorded) if recorded < reached.revision => {
-                let text =
-                    format!("the cluster recorded revision {recorded}, but the restore has {}", reached.revision);
-                self.problems.push(text);
-            }
-            Some(recorded) if recorded == reached.revision => {
-                self.evidence.push("the revision is the one that the cluster recorded".to_owned());
-            }
-            _ => {}
-        }
+        self.evidence.extend(confirmed);
         Ok(())
     }
 
-    /// A snapshot is the cluster's own record of its keys. The restored database must arrive at the next one. If there is
-    /// none, the one that it came from must follow from its predecessor.
-    fn compare_with_snapshot(&mut self, replay: &Replay<'_>, reached: Reached) -> Result<(), Failure> {
-        let snapshots = &replay.selection.history.snapshots;
-        let (earlier, later) = snapshots.split_at(snapshots.partition_point(|it| it.index <= reached.index));
-        let (mut point, recorded): (_, &SnapshotObject) = match (earlier, later) {
-            (_, [next, ..]) => (None, next),
-            ([.., previous, last], []) => {
-                replay.download(previous)?;
-                (previous.point(), last)
-            }
-            _ => return Ok(()),
-        };
-        let end = replay.run(&mut point, recorded.index, &mut |_, _| Ok(ControlFlow::Continue(())))?;
-        if end.index < recorded.index {
-            let text = format!("the entries after {} do not reach {}", end.index, recorded.file);
-            return Err(Failure::new(end.obstacle.unwrap_or(text)));
-        }
-        let replayed = hashkv(replay.disk, replay.path, 0)?;
-        replay.download(recorded)?;
-        if hashkv(replay.disk, replay.path, 0)? != replayed {
-            return Err(Failure::new(format!("the entries lead to other keys than {} has", recorded.file)));
-        }
-        let revision = recorded.revision;
-        self.evidence.push(format!(
-            "the entries lead to the keys of the cluster's snapshot of revision {revision}"
-        ));
-        Ok(())
+    pub(crate) fn to_json(&self) -> String {
+        gojson::encode(self) + "\n"
     }
 
-    pub(crate) fn print(&self, is_json: bool) -> String {
-        if is_json {
-            return gojson::encode(self) + "\n";
-        }
+    pub(crate) fn to_text(&self) -> String {
         let restored = self.restored.zip(self.duration_seconds.zip(self.age_seconds));
         let restored =
             restored.map(|(point, (took, age))| format!("Restored {point}, in {took:.1} s. It is {age} s old."));
@@ -142,4 +97,63 @@ impl Report {
             .map(|line| line + "\n")
             .collect()
     }
+}
+
+/// Compares the restored database with the cluster's own records of its state: its snapshots, and the revision at the
+/// end of the history. Returns those that agree.
+fn confirm(replay: &Replay<'_>, reached: Reached) -> Result<Vec<String>, Failure> {
+    let history = &replay.selection.history;
+    let (earlier, later) = history
+        .snapshots
+        .split_at(history.snapshots.partition_point(|it| it.index <= reached.index));
+    let agreement = |revision| format!("the keys agree with the cluster's snapshot of revision {revision}");
+    let disagreement = |file| Failure::new(format!("the entries lead to other keys than {file} has"));
+    if let Some(next) = later.first() {
+        let replayed = hash_at(replay, None, next.index)?;
+        replay.download(next)?;
+        return match hash_at(replay, None, next.index)? == replayed {
+            true => Ok(vec![agreement(next.revision)]),
+            false => Err(disagreement(&next.file)),
+        };
+    }
+    let (last, mut confirmed) = (history.tip(), Vec::new());
+    let replayed = hash_at(replay, None, last)?;
+    // While a backlog is uploaded, the recorded revision is only a bound.
+    match history.revision_bound(last) {
+        Some(recorded) if recorded < replayed.revision => {
+            let text = format!(
+                "the cluster recorded revision {recorded}, but the entries lead to {}",
+                replayed.revision
+            );
+            return Err(Failure::new(text));
+        }
+        Some(recorded) if recorded == replayed.revision => {
+            confirmed.push(format!("the entries lead to revision {recorded}, which the cluster recorded"));
+        }
+        _ => {}
+    }
+    if let [.., previous, used] = earlier {
+        match replay.download(previous) {
+            // It has expired in the meantime.
+            Err(Unreadable::Missing(_)) => return Ok(confirmed),
+            downloaded => downloaded?,
+        }
+        if hash_at(replay, previous.point(), last)? != replayed {
+            return Err(disagreement(&used.file));
+        }
+        confirmed.push(agreement(previous.revision));
+    }
+    Ok(confirmed)
+}
+
+/// Applies the entries through `index`, and hashes the keys.
+fn hash_at(replay: &Replay<'_>, mut point: Option<Point>, index: u64) -> Result<HashKv, Failure> {
+    let end = replay.run(&mut point, index, &mut |_, _| Ok(ControlFlow::Continue(())))?;
+    if end.index != index {
+        let text = || format!("the replay has ended at Raft index {}, not at {index}", end.index);
+        return Err(Failure::new(end.obstacle.clone().unwrap_or_else(text)));
+    }
+    let failed = |error: &dyn std::fmt::Display| Failure::new(format!("hashing the keys: {error}"));
+    let database = OfflineApplier::open_own(replay.disk, replay.path).map_err(|error| failed(&error))?;
+    database.store().hash_kv(0).map_err(|error| failed(&error))
 }

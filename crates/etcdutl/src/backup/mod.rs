@@ -19,7 +19,7 @@ mod retire;
 mod time;
 mod verify;
 
-pub(crate) use drill::drill;
+pub(crate) use drill::{Report, drill};
 pub(crate) use retire::retire;
 
 pub(crate) use list::{end, summary};

@@ -91,7 +91,7 @@ pub fn verify_target(target: Target) -> Result<Vec<Intact>, Failure> {
 
 fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
     let name = history.name;
-    let (mut faults, mut has_changed) = (Vec::new(), !history.gaps().is_empty());
+    let (mut faults, mut has_changed) = (Vec::new(), false);
     let mut record = |unreadable| match unreadable {
         Unreadable::Missing(_) => {
             has_changed = true;
@@ -144,23 +144,23 @@ fn check(target: &Target, history: &History) -> Result<Vec<String>, Failure> {
             .first()
             .map(|index| format!("{target}/{name}: two clusters wrote to it, from index {index}")),
     );
-    // Members merge and expire objects meanwhile, so an object is missing only if a new listing has a gap too.
-    let current = if has_changed {
-        &History::list(target, name).map_err(target_error)?
-    } else {
-        history
-    };
-    faults.extend(missing_entries(target, current));
+    faults.extend(missing_entries(target, history, has_changed)?);
     for unknown in &history.unknown {
         faults.push(format!("{target}/{name}/{} is not a backup object", unknown.escape_debug()));
     }
     Ok(faults)
 }
 
-pub(super) fn missing_entries(target: &Target, history: &History) -> Vec<String> {
-    let gaps = history.gaps().into_iter();
-    gaps.map(|gap| format!("{target}/{}: the entries {} to {} are missing", history.name, gap.first, gap.last))
-        .collect()
+/// Members merge and expire objects meanwhile, so entries are missing only if a new listing has a gap too.
+pub(super) fn missing_entries(target: &Target, history: &History, has_changed: bool) -> Result<Vec<String>, Failure> {
+    if !has_changed && history.gaps().is_empty() {
+        return Ok(Vec::new());
+    }
+    let (name, gaps) = (history.name, History::list(target, history.name).map_err(target_error)?.gaps());
+    Ok(gaps
+        .iter()
+        .map(|gap| format!("{target}/{name}: the entries {} to {} are missing", gap.first, gap.last))
+        .collect())
 }
 
 /// The running hashes that object names state, by index.

@@ -205,18 +205,20 @@ fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
 }
 
 fn run_verify(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let format = Format::parse(flags.text("write-out"))?;
     let intact = backup::verify_backup(&url(&arguments[0], flags))?;
-    Ok(match is_json(flags) {
-        true => gojson::encode(&intact) + "\n",
-        false => intact.iter().map(ToString::to_string).collect(),
+    Ok(match format {
+        Format::Json => gojson::encode(&intact) + "\n",
+        _ => intact.iter().map(ToString::to_string).collect(),
     })
 }
 
-fn is_json(flags: &Values) -> bool {
-    flags.text("write-out") == "json"
-}
-
 fn run_drill(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let print = match Format::parse(flags.text("write-out"))? {
+        Format::Simple => backup::Report::to_text,
+        Format::Json => backup::Report::to_json,
+        Format::Fields | Format::Table => return Err(Failure::format("a drill prints only simple or json")),
+    };
     // An empty age is an unset shell variable, and must not switch the check off.
     let max_age = flags.given("max-age").then(|| flags.text("max-age")).map(|text| {
         let age = GoDuration::parse_with_days(text)
@@ -227,7 +229,7 @@ fn run_drill(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
     });
     let url = url(&arguments[0], flags);
     let report = backup::drill(&temporary_disk(), &url, until(flags)?, max_age.transpose()?, log::log_line);
-    let text = report.print(is_json(flags));
+    let text = print(&report);
     if report.passed {
         return Ok(text);
     }
@@ -267,10 +269,11 @@ fn since(text: &str) -> Result<Option<u64>, Failure> {
 }
 
 fn run_export(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let format = Format::parse(flags.text("write-out"))?;
     let (url, file) = (url(&arguments[0], flags), Path::new(&arguments[1]));
     let reached = backup::export_backup(&disk(), &url, until(flags)?, file, log::log_line)?;
-    Ok(match is_json(flags) {
-        true => gojson::encode(&reached) + "\n",
-        false => format!("Exported {reached}, to {}\n", file.display()),
+    Ok(match format {
+        Format::Json => gojson::encode(&reached) + "\n",
+        _ => format!("Exported {reached}, to {}\n", file.display()),
     })
 }

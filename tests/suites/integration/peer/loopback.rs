@@ -130,6 +130,8 @@ fn reconnects_to_restarted_peer() {
         let address = gone.shut_down().await;
         let survivor = &members[0];
         wait_until("the peer is inactive", || survivor.transport.active_since(id).is_none()).await;
+        // The incoming stream can fail first, and the outgoing one would then take the message.
+        wait_until("its stream has ended", || !survivor.transport.is_attached(id, StreamKind::Message)).await;
         // A POST to a closed port fails at once, and is reported to Raft.
         survivor.transport.send(vec![survivor.message(MessageType::MsgHeartbeat, id)]);
         wait_until("the peer is reported unreachable", || survivor.recorder.unreachable(id) > 0).await;

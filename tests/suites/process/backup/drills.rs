@@ -89,6 +89,7 @@ async fn a_drill_fails_if_a_snapshot_does_not_follow_from_the_entries() {
     assert!(backup_command(&["drill", &fixtures[0].url]).0);
     fs::copy(&snapshots[1], &snapshots[0]).unwrap();
     assert_drill_fails(&[&fixtures[0].url], "other keys");
+    assert_drill_fails(&[&fixtures[0].url, "--to-revision=5"], "other keys");
 }
 
 #[tokio::test]
@@ -123,4 +124,40 @@ async fn the_changes_before_a_restore_are_listed_once_and_those_that_it_discarde
         let text = tool("etcdutl", &["backup", "history", &fixture.url, "other"]);
         assert!(text.contains("was restored") && text.contains("searched this period"), "{text}");
     }
+}
+
+#[tokio::test]
+async fn the_changes_before_a_new_key_are_listed_if_the_old_key_is_given() {
+    use age::secrecy::ExposeSecret as _;
+    let mut fixture = BackupMember::new(&[]);
+    let (mut identities, mut revisions, plain) = (Vec::new(), Vec::new(), fixture.spec.clone());
+    for name in ["old.key", "new.key"] {
+        let (key, file) = (age::x25519::Identity::generate(), fixture.dir.path().join(name));
+        fs::write(&file, key.to_string().expose_secret()).unwrap();
+        identities.push(format!("--identity={}", file.display()));
+        fixture.spec = plain.clone().with(&[&format!("--backup-recipients={}", key.to_public())]);
+        let member = fixture.spec.start();
+        // Later changes have a time.
+        let has_snapshot = || {
+            fixture
+                .histories()
+                .get(identities.len() - 1)
+                .is_some_and(|it| it.restorable().is_some())
+        };
+        until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
+        revisions.extend([back_up(&member).await, back_up(&member).await]);
+        assert!(member.terminate().success());
+    }
+    let (url, old, new) = (&*fixture.url, &*identities[0], &*identities[1]);
+    let listed = |arguments: &[&str]| {
+        let (has_succeeded, rows) = backup_command(&[&["history", url, "key", "--since=1h"], arguments].concat());
+        assert!(has_succeeded);
+        Vec::from_iter(rows.as_array().unwrap().iter().map(|row| row["revision"].as_i64().unwrap()))
+    };
+    assert_eq!(listed(&[old, new]), revisions);
+    assert_eq!(listed(&[new]), revisions[2..]);
+    assert!(tool("etcdutl", &["backup", "history", url, "key", new]).contains("an earlier history is not searched"));
+
+    fs::write(fixture.object(&fixture.histories()[0].snapshots[0].file), "corrupt").unwrap();
+    assert!(tool("etcdutl", &["backup", "history", url, "key", old, new]).contains("Error: "));
 }
