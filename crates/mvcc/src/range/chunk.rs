@@ -8,8 +8,8 @@ use super::CHUNK_BYTES;
 
 /// A chunk ends with a whole pair, so it exceeds [`CHUNK_BYTES`].
 const CAPACITY: usize = 96 << 10;
-/// With the usual part of each in use, these hold one page of a Kubernetes list.
-const MAX_SPARE: usize = 80;
+/// These hold half a page of a Kubernetes list. A whole one would add a tenth to a small member's memory.
+const MAX_SPARE: usize = 40;
 /// They are freed after so many sweeps without a large response.
 const IDLE_SWEEPS: u32 = 5;
 
