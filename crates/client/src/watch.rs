@@ -82,6 +82,28 @@ impl Watch {
         }
     }
 
+    /// As [`Watch::next`], for a reader of the past: returns `None` once all events through `revision` were returned.
+    /// The last response can have later ones.
+    ///
+    /// # Errors
+    /// Also `Unimplemented`, at a server that cannot tell when that is.
+    pub async fn next_through(&mut self, revision: i64) -> Result<Option<WatchResponse>, Status> {
+        while self.set.position(self.key) <= revision {
+            if self.set.lacks_progress() {
+                let text = "the server cannot tell where a history ends: connect to a member of Quorate, or of etcd \
+                            3.4.31, 3.5.13 or later";
+                return Err(Status::new(api::Code::Unimplemented, text));
+            }
+            self.awaited.get_or_insert_with(|| self.set.request_progress());
+            match self.set.next().await? {
+                Update::Begun(_) => {}
+                Update::Response(_, response) => return Ok(Some(response)),
+                Update::Progress(..) => self.awaited = None,
+            }
+        }
+        Ok(None)
+    }
+
     /// Requests a progress notification, which [`Watch::next`] returns.
     pub(crate) async fn request_progress(&self) {
         self.wants_progress.store(true, Ordering::Relaxed);

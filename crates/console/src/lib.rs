@@ -9,7 +9,6 @@
 //!   confirmation.
 
 mod history;
-mod kubernetes;
 mod routes;
 mod server;
 mod source;

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use client::Client;
 use compat::strconv::{escape, parse_escaped, printable};
 use http::StatusCode;
+use kubernetes::{Object, is_secret};
 use serde_json::{Value, json};
 
 use crate::Source;
 use crate::history::History;
-use crate::kubernetes::{Object, is_secret};
 
 const PAGE_KEYS: i64 = 50;
 const PAGE_VERSIONS: usize = 20;
@@ -177,7 +177,7 @@ async fn value(client: &Client, key: Bytes, revision: i64, is_confirmed: bool) -
         .kvs
         .pop()
         .ok_or_else(|| (StatusCode::NOT_FOUND, "This version does not exist.".to_owned()))?;
-    let object = Object::parse(&kv.value);
+    let object = Object::read(&kv.value);
     let is_withheld = !is_confirmed && is_secret(&kv.key, object.as_ref());
     let shown = &kv.value[..if is_withheld { 0 } else { kv.value.len().min(MAX_VALUE_BYTES) }];
     let is_text = std::str::from_utf8(&kv.value).is_ok_and(|text| !text.contains('\0'));
@@ -195,8 +195,14 @@ async fn value(client: &Client, key: Bytes, revision: i64, is_confirmed: bool) -
         "isText": is_text,
         "isTruncated": shown.len() < kv.value.len(),
         "isWithheld": is_withheld,
-        "object": object.map(|object| object.to_json()),
+        "object": object.as_ref().map(identity),
     }))
+}
+
+fn identity(object: &Object) -> Value {
+    let [version, kind, name, namespace] = ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"]
+        .map(|pointer| printable(object.text(pointer)));
+    json!({ "apiVersion": version, "kind": kind, "name": name, "namespace": namespace })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod chart;
 mod cluster;
 mod diagnose;
 mod keys;
+mod past;
 mod users;
 
 use compat::cobra::{Arguments, Command, Flag, Kind, SHELLS};
@@ -136,6 +137,8 @@ pub static ROOT: Command<Run> = Command {
         diagnose::TOP,
         diagnose::CONSOLE,
         chart::CHART,
+        past::HISTORY,
+        past::UNDO,
     ],
     ..Command::new("etcdctl", "Command-line client for an etcd cluster.")
 };

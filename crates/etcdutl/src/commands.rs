@@ -20,6 +20,7 @@ use crate::restore::{Restore, restore};
 use crate::{Failure, defrag, disk_test, files, hashkv, log, migrate, status};
 
 use backups::{IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
+pub use backups::{time_or_duration, url as with_identities};
 
 /// A command's implementation. Returns the text for stdout.
 pub type Run = fn(&[OsString], &Values) -> Result<String, Failure>;

@@ -37,9 +37,10 @@ mod restore;
 mod status;
 
 pub use backup::{
-    Changes, Intact, Reached, Until, backup_changes, export_backup, list_backups, verify_backup, verify_target,
+    Archive, Change, Changes, Dates, Gap, Intact, Period, Query, Reached, Until, backup_changes, export_backup,
+    list_backups, verify_backup, verify_target,
 };
-pub use commands::{ETCDUTL, RESTORE_FLAGS, Run, main, run_restore, run_status};
+pub use commands::{ETCDUTL, RESTORE_FLAGS, Run, main, run_restore, run_status, time_or_duration, with_identities};
 pub use defrag::defrag;
 pub use failure::Failure;
 pub use hashkv::hashkv;

@@ -3,6 +3,7 @@
 mod drills;
 mod forks;
 mod protections;
+mod undo;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -261,6 +262,12 @@ fn tool(name: &str, arguments: &[&str]) -> String {
 async fn status(member: &Member) -> BackupStatusResponse {
     let client = connect(&member.endpoint).await.unwrap();
     call(&client, "/quorate.v1.Backup/Status", &BackupStatusRequest {}).await.unwrap()
+}
+
+async fn take_snapshot(member: &Member) {
+    let client = connect(&member.endpoint).await.unwrap();
+    let taken = call::<BackupStatusResponse>(&client, "/quorate.v1.Backup/Snapshot", &BackupSnapshotRequest {});
+    taken.await.unwrap();
 }
 
 /// Writes a key, and waits until the member reports that revision as restorable.

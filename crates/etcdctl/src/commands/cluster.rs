@@ -3,7 +3,7 @@
 use compat::cobra::{Arguments, Command, Flag, Kind};
 
 use super::{MAINTENANCE, flag, revision, switch, text};
-use crate::{Run, backup, cluster, diagnose, endpoint, import, maintenance, quota, replace, snapshot};
+use crate::{Run, backup, cluster, diagnose, endpoint, maintenance, past, quota, replace, snapshot};
 
 pub(crate) const ALARM: Command<Run> = Command {
     group: MAINTENANCE,
@@ -182,7 +182,7 @@ skipped.",
                 switch("overwrite", "also replace keys that exist with another value"),
                 text("prefix", "import the keys with this prefix (required; empty means all keys)"),
             ],
-            run: Some(import::IMPORT),
+            run: Some(past::IMPORT),
             ..Command::new(
                 "import <filename> --prefix <prefix> [options]",
                 "Imports missing keys from a snapshot into a running cluster",

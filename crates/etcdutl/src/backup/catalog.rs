@@ -20,6 +20,7 @@ pub(crate) struct Catalog {
 }
 
 /// A history and a restore point in it. `until` is never a time: that has been resolved to a Raft index.
+#[derive(Clone)]
 pub(crate) struct Selection {
     pub target: Target,
     pub history: History,
@@ -99,6 +100,21 @@ impl Catalog {
             history: history.clone(),
             until,
             dated_revision,
+        })
+    }
+
+    /// The latest restore point of one cluster.
+    pub(crate) fn select_cluster(&self, cluster: u64) -> Result<Selection, Failure> {
+        let mut histories = self.histories();
+        histories.retain(|history| history.cluster() == Some(cluster));
+        if histories.is_empty() {
+            return Err(Failure::new(format!("{} holds no backup of the cluster {cluster:x}", self.target)));
+        }
+        Ok(Selection {
+            target: self.target.clone(),
+            history: self.newest(&histories)?.clone(),
+            until: Until::Newest,
+            dated_revision: None,
         })
     }
 

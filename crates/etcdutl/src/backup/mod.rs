@@ -5,9 +5,11 @@
 //! | `catalog` | a target's histories, their lineage, and which one holds a restore point |
 //! | `time` | resolves a time within one history |
 //! | `replay` | builds the database of a restore point |
+//! | `archive` | the changes of keys across histories, their state at a revision, and the times |
 //! | `download` | reads and checks objects, several at a time |
 //! | `list`, `verify`, `changes`, `export`, `drill`, `retire` | the subcommands of `backup` |
 
+mod archive;
 mod catalog;
 mod changes;
 mod download;
@@ -29,6 +31,7 @@ use compat::zap::{Field, Level, display, field};
 
 use crate::Failure;
 use crate::log::Logger;
+pub use archive::{Archive, Change, Dates, Gap, Period, Query};
 pub(crate) use catalog::{Catalog, Selection};
 pub use changes::{Changes, backup_changes};
 pub use export::export_backup;

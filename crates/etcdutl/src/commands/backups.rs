@@ -142,7 +142,7 @@ pub(crate) fn until(flags: &Values) -> Result<Until, Failure> {
 }
 
 /// A backup's URL, with the key files of `--identity` added.
-pub(super) fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
+pub fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
     let files = flags.list("identity");
     // The flag splits at commas, which a file name may contain.
     let joined = [files.join(",")];
@@ -245,7 +245,7 @@ fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         is_prefix: flags.flag("prefix"),
         since: since(flags.text("since"))?,
     };
-    backup::backup_changes(&temporary_disk(), &url(&arguments[0], flags), &filter, format, log::log_line)
+    backup::backup_changes(&url(&arguments[0], flags), &filter, format, log::log_line)
 }
 
 /// A temporary database needs no fsync.
@@ -258,9 +258,13 @@ fn millis_ago(time: Duration) -> Option<u64> {
     u64::try_from(now.saturating_sub(time).as_millis()).ok()
 }
 
+/// A time with its zone, or a duration before now, in milliseconds since 1970.
+pub fn time_or_duration(text: &str) -> Option<u64> {
+    Moment::read_millis(text).or_else(|| millis_ago(GoDuration::parse_with_days(text).ok()?.to_std()))
+}
+
 fn since(text: &str) -> Result<Option<u64>, Failure> {
-    let ago = || millis_ago(GoDuration::parse_with_days(text).ok()?.to_std());
-    match Moment::read_millis(text).or_else(ago) {
+    match time_or_duration(text) {
         None if !text.is_empty() => Err(Failure::arguments(format!(
             "--since={text:?}: expected a duration such as 3h or 2d, or a time such as 2026-12-18T08:00:00Z"
         ))),

@@ -116,7 +116,6 @@ fn history_shows_each_change_of_a_key() {
     let found = |key: &str, is_prefix| {
         let (key, since) = (key.as_bytes(), None);
         let text = etcdutl::backup_changes(
-            &disk(),
             &fixture.url,
             &Changes { key, is_prefix, since },
             Format::Json,

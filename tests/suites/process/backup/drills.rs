@@ -18,12 +18,6 @@ fn assert_drill_fails(arguments: &[&str], problem: &str) {
     assert!(report["problems"].to_string().contains(problem), "{report}");
 }
 
-async fn take_snapshot(member: &Member) {
-    let client = connect(&member.endpoint).await.unwrap();
-    let taken = call::<BackupStatusResponse>(&client, "/quorate.v1.Backup/Snapshot", &BackupSnapshotRequest {});
-    taken.await.unwrap();
-}
-
 impl BackupMember {
     fn object(&self, file: &str) -> PathBuf {
         self.dir.path().join("target").join(self.histories()[0].name.to_string()).join(file)
@@ -130,12 +124,12 @@ async fn the_changes_before_a_restore_are_listed_once_and_those_that_it_discarde
 async fn the_changes_before_a_new_key_are_listed_if_the_old_key_is_given() {
     use age::secrecy::ExposeSecret as _;
     let mut fixture = BackupMember::new(&[]);
-    let (mut identities, mut revisions, plain) = (Vec::new(), Vec::new(), fixture.spec.clone());
+    let (mut identities, mut revisions, plain) = (Vec::new(), Vec::new(), fixture.spec.extra.clone());
     for name in ["old.key", "new.key"] {
-        let (key, file) = (age::x25519::Identity::generate(), fixture.dir.path().join(name));
+        let (key, file) = (age::pq::Identity::generate(), fixture.dir.path().join(name));
         fs::write(&file, key.to_string().expose_secret()).unwrap();
         identities.push(format!("--identity={}", file.display()));
-        fixture.spec = plain.clone().with(&[&format!("--backup-recipients={}", key.to_public())]);
+        fixture.spec.extra = [plain.clone(), vec![format!("--backup-recipients={}", key.to_public())]].concat();
         let member = fixture.spec.start();
         // Later changes have a time.
         let has_snapshot = || {

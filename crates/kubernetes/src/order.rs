@@ -6,8 +6,7 @@
 
 use std::collections::HashMap;
 
-use prost::Message as _;
-use serde::Deserialize;
+use crate::Object;
 
 /// Kinds whose objects make no controller create or delete others.
 const PASSIVE: [&str; 12] = [
@@ -27,74 +26,38 @@ const PASSIVE: [&str; 12] = [
 
 /// The ranks of objects without an owner. A dependent ranks after its owners.
 const NAMESPACE: u32 = 0;
-pub(super) const UNOWNED_PASSIVE: u32 = 1;
+pub const UNOWNED_PASSIVE: u32 = 1;
 const UNOWNED: u32 = 2;
 /// After all objects whose owners are known, because an encrypted object may have any of them as its owner.
 const UNREADABLE: u32 = 100;
 /// A longer chain of owners is assumed to be a cycle.
 const MAX_OWNER_DEPTH: usize = 16;
 
-/// `runtime.Unknown`, the envelope of a protobuf value.
-#[derive(prost::Message)]
-struct Envelope {
-    #[prost(message, tag = "1")]
-    type_meta: Option<TypeMeta>,
-    #[prost(message, tag = "2")]
-    raw: Option<Body>,
-}
-
-#[derive(prost::Message)]
-struct TypeMeta {
-    #[prost(string, tag = "2")]
+/// The part of an object that decides its rank.
+pub struct Ownership {
     kind: String,
-}
-
-#[derive(prost::Message)]
-struct Body {
-    #[prost(message, tag = "1")]
-    metadata: Option<Metadata>,
-}
-
-#[derive(Deserialize, prost::Message)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    #[prost(string, tag = "5")]
     uid: String,
-    #[prost(message, repeated, tag = "13")]
-    owner_references: Vec<Owner>,
+    owners: Vec<String>,
 }
 
-#[derive(Deserialize, prost::Message)]
-struct Owner {
-    #[prost(string, tag = "4")]
-    uid: String,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Object {
-    kind: String,
-    metadata: Metadata,
-}
-
-impl Object {
+impl Ownership {
     /// `None` if the value is encrypted at rest, or is not a Kubernetes object.
-    pub(crate) fn read(value: &[u8]) -> Option<Object> {
-        let Some(protobuf) = value.strip_prefix(b"k8s\0") else {
-            return serde_json::from_slice(value).ok();
-        };
-        let envelope = Envelope::decode(protobuf).ok()?;
-        Some(Object {
-            kind: envelope.type_meta?.kind,
-            metadata: envelope.raw?.metadata?,
+    pub fn read(value: &[u8]) -> Option<Ownership> {
+        let object = Object::read(value)?;
+        let owners = object.json()["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+        Some(Ownership {
+            kind: object.text("/kind").to_owned(),
+            uid: object.text("/metadata/uid").to_owned(),
+            owners: owners.map(|owner| owner["uid"].as_str().unwrap_or_default().to_owned()).collect(),
         })
     }
 }
 
 /// Objects of a lower rank are imported first.
-pub(super) fn ranks(objects: &[Option<Object>]) -> Vec<u32> {
+pub fn ranks(objects: &[Option<Ownership>]) -> Vec<u32> {
     let readable = || objects.iter().enumerate().filter_map(|(n, object)| Some((n, object.as_ref()?)));
-    let by_uid: HashMap<&str, usize> = readable().map(|(n, object)| (&*object.metadata.uid, n)).collect();
-    let own_rank = |object: &Option<Object>| match object.as_ref().map(|object| &*object.kind) {
+    let by_uid: HashMap<&str, usize> = readable().map(|(n, object)| (&*object.uid, n)).collect();
+    let own_rank = |object: &Option<Ownership>| match object.as_ref().map(|object| &*object.kind) {
         Some("Namespace") => NAMESPACE,
         Some(kind) if PASSIVE.contains(&kind) => UNOWNED_PASSIVE,
         Some(_) => UNOWNED,
@@ -103,8 +66,8 @@ pub(super) fn ranks(objects: &[Option<Object>]) -> Vec<u32> {
     let mut ranks: Vec<u32> = objects.iter().map(own_rank).collect();
     for _ in 0..MAX_OWNER_DEPTH {
         for (n, object) in readable().filter(|(_, object)| object.kind != "Namespace") {
-            for owner in &object.metadata.owner_references {
-                let owner_rank = by_uid.get(&*owner.uid).map_or(UNREADABLE, |owner| ranks[*owner]);
+            for owner in &object.owners {
+                let owner_rank = by_uid.get(&**owner).map_or(UNREADABLE, |owner| ranks[*owner]);
                 ranks[n] = ranks[n].max(owner_rank + 1);
             }
         }
@@ -112,13 +75,13 @@ pub(super) fn ranks(objects: &[Option<Object>]) -> Vec<u32> {
     ranks
 }
 
-pub(super) fn is_claim(key: &[u8]) -> bool {
+pub fn is_claim(key: &[u8]) -> bool {
     key.rsplit(|byte| *byte == b'/').nth(2) == Some(b"persistentvolumeclaims")
 }
 
 /// A namespace, whose objects Kubernetes stores at `PREFIX/RESOURCE/NAMESPACE/NAME`. Both the API server's prefix and a
 /// resource can have several parts.
-pub(super) struct Namespace<'n> {
+pub struct Namespace<'n> {
     name: &'n [u8],
     prefix_parts: usize,
 }
@@ -129,7 +92,7 @@ fn parts(key: &[u8]) -> Vec<&[u8]> {
 
 impl<'n> Namespace<'n> {
     /// The key of the Namespace object shows the API server's prefix. Without that key, the default is assumed.
-    pub(crate) fn detect<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
+    pub fn detect<'k>(name: &'n str, keys: impl Iterator<Item = &'k [u8]>) -> Namespace<'n> {
         let suffix = format!("/namespaces/{name}");
         let prefixes = keys.filter_map(|key| key.strip_suffix(suffix.as_bytes()));
         Namespace {
@@ -138,11 +101,24 @@ impl<'n> Namespace<'n> {
         }
     }
 
-    pub(crate) fn is_object(&self, key: &[u8]) -> bool {
+    /// `root` is the API server's prefix, with a slash at its end.
+    pub fn under(root: &[u8], name: &'n str) -> Namespace<'n> {
+        Namespace {
+            name: name.as_bytes(),
+            prefix_parts: parts(root).len() - 1,
+        }
+    }
+
+    /// The key of the Namespace object.
+    pub fn key(&self, root: &[u8]) -> Vec<u8> {
+        [root, b"namespaces/", self.name].concat()
+    }
+
+    pub fn is_object(&self, key: &[u8]) -> bool {
         parts(key).get(self.prefix_parts..) == Some(&[b"namespaces", self.name])
     }
 
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         self.is_object(key)
             || matches!(parts(key).get(self.prefix_parts..), Some([_, .., name, _]) if *name == self.name)
     }
@@ -180,17 +156,17 @@ mod tests {
         let json = |kind: &str, uid: &str, owner: Option<&str>| {
             let owners = Vec::from_iter(owner.map(|uid| serde_json::json!({"uid": uid, "kind": "Any"})));
             let object = serde_json::json!({"kind": kind, "metadata": {"uid": uid, "ownerReferences": owners}});
-            Object::read(object.to_string().as_bytes())
+            Ownership::read(object.to_string().as_bytes())
         };
         // A Pod with the UID p and the owner r, as the API server encodes it.
         let pod = b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x0d\x0a\x0b\x0a\x01a\x2a\x01p\x6a\x03\x22\x01r";
         let objects = [
-            Object::read(pod),
+            Ownership::read(pod),
             json("ReplicaSet", "r", Some("d")),
             json("Deployment", "d", None),
             json("PersistentVolumeClaim", "c", None),
             json("Namespace", "n", None),
-            Object::read(b"k8s:enc:aescbc:v1:key1:"),
+            Ownership::read(b"k8s:enc:aescbc:v1:key1:"),
             json("PersistentVolumeClaim", "e", Some("of the encrypted one")),
         ];
         assert_eq!(ranks(&objects), [4, 3, 2, 1, 0, 100, 101]);

@@ -13,7 +13,7 @@ const HEADER_BYTES: usize = 9;
 const MAX_BYTES: usize = 1_507_328;
 
 /// Any other value is returned as it is. `None` for a valid frame that cannot be expanded.
-pub(crate) fn expand(value: Bytes) -> Option<Bytes> {
+pub fn expand(value: Bytes) -> Option<Bytes> {
     let Some((header, mut payload)) = value.split_at_checked(HEADER_BYTES) else {
         return Some(value);
     };

@@ -1,0 +1,92 @@
+//! `snapshot import`: copies keys from a snapshot file into a running cluster.
+
+use std::path::Path;
+
+use api::pb::etcdserverpb::RangeRequest;
+use api::pb::mvccpb::KeyValue;
+use bytes::Bytes;
+use etcdutl::{Keys, printable};
+use kubernetes::Namespace;
+use serde_json::json;
+
+use super::writer::{Write, Writer};
+use super::{get, get_prefix, is_json, objects, unreadable};
+use crate::exit::{ERROR, Exit};
+use crate::{Context, print};
+
+fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
+    Ok(file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key"))
+}
+
+pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
+    context.expect(1, "snapshot import expects one argument <filename>")?;
+    if !context.flags.given("prefix") {
+        return Err(Exit::arguments("snapshot import needs --prefix; --prefix='' imports every key"));
+    }
+    let prefix = Bytes::from(context.flags.text("prefix").to_owned());
+    let namespace = context
+        .flags
+        .given("kubernetes-namespace")
+        .then(|| context.flags.text("kubernetes-namespace"));
+    let file = Keys::open(Path::new(&context.arguments[0])).map_err(unreadable)?;
+    let all = RangeRequest {
+        keys_only: true,
+        ..get_prefix(&prefix)
+    };
+    let mut keys = file.range(all).map_err(unreadable)?;
+    let layout = namespace.map(|name| Namespace::detect(name, keys.iter().map(|kv| &kv.key[..])));
+    keys.retain(|kv| layout.as_ref().is_none_or(|layout| layout.contains(&kv.key)));
+    if keys.is_empty() {
+        let advice = "check the prefix, or export an earlier revision";
+        return Err(Exit::new(
+            ERROR,
+            format!("the snapshot has no such key under {}: {advice}", printable(&prefix)),
+        ));
+    }
+    let object = keys
+        .iter()
+        .find(|kv| layout.as_ref().is_some_and(|layout| layout.is_object(&kv.key)));
+    if let (Some(object), Some(namespace)) = (object, namespace)
+        && objects::is_being_deleted(&load(&file, object)?)
+    {
+        let advice = format!("export a revision before {}", object.mod_revision);
+        return Err(Exit::new(
+            ERROR,
+            format!("in this snapshot, namespace {namespace} is already being deleted: {advice}"),
+        ));
+    }
+    let exposed = objects::order(&mut keys, layout.as_ref(), |key| load(&file, key))?;
+    let is_namespace = namespace.is_some();
+    match exposed {
+        _ if context.flags.flag("controllers-stopped") => {}
+        Some(text) => {
+            if is_namespace && !context.flags.flag("dry-run") {
+                return Err(Exit::new(ERROR, text));
+            }
+            print::to_stderr(&format!("Warning: {text}\n"));
+        }
+        None if is_namespace => print::to_stderr(&format!("Note: {}\n", objects::OPERATORS)),
+        None => {}
+    }
+    let session = context.connect().await?;
+    let is_json = is_json(session.printer())?;
+    let mut writer = Writer::new(session.timed_client(), is_json);
+    (writer.overwrites, writer.is_dry_run) = (context.flags.flag("overwrite"), context.flags.flag("dry-run"));
+    let write = |at: usize| {
+        let KeyValue { key, value, lease, .. } = load(&file, &keys[at])?;
+        Ok(Write {
+            key,
+            value: Some(value),
+            lease,
+            planned_at: None,
+        })
+    };
+    let result = writer.run(keys.len(), write, is_namespace).await;
+    let text = match is_json {
+        true => json!({"isDryRun": writer.is_dry_run, "keys": keys.len(), "results": writer.results()}).to_string(),
+        false => writer.summary(keys.len()),
+    };
+    print::out((text + "\n").as_bytes());
+    result?;
+    writer.refusal.map_or(Ok(()), |refusal| Err(Exit::new(ERROR, refusal)))
+}

@@ -1,0 +1,93 @@
+//! Looks at the past of keys, and brings it back into a running cluster.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `history`, `undo`, `import` | the commands |
+//! | `selection` | which keys, and which point |
+//! | `source` | changes and earlier states, from the cluster and from its backup |
+//! | `plan` | the point that an undo proposes, and what it does to each key |
+//! | `objects` | what Kubernetes needs so that its objects return |
+//! | `values` | values and their differences as text |
+//! | `writer` | conditional writes in batches |
+
+mod history;
+mod import;
+mod objects;
+mod plan;
+mod selection;
+mod source;
+mod undo;
+mod values;
+mod writer;
+
+use api::pb::etcdserverpb::RangeRequest;
+use bytes::Bytes;
+use tokio::runtime::Handle;
+
+use crate::exit::{ERROR, Exit};
+use crate::print::Format;
+use crate::{Context, Run};
+use selection::Selection;
+use source::Source;
+
+pub(crate) const HISTORY: Run = |context| Box::pin(run(context, history::history));
+pub(crate) const UNDO: Run = |context| Box::pin(run(context, undo::undo));
+pub(crate) const IMPORT: Run = |context| Box::pin(import::import(context));
+
+struct Invocation {
+    context: Context,
+    selection: Selection,
+    source: Source,
+    is_json: bool,
+}
+
+/// Reading a backup blocks, so the command gets a thread, while this one serves the connection.
+async fn run(mut context: Context, command: fn(&Invocation) -> Result<(), Exit>) -> Result<(), Exit> {
+    let selection = Selection::read(&context)?;
+    let session = context.connect().await?;
+    let (is_json, client) = (is_json(session.printer())?, session.timed_client());
+    let work = tokio::task::spawn_blocking(move || {
+        let source = Source::open(client, &context.flags, &selection)?;
+        command(&Invocation {
+            context,
+            selection,
+            source,
+            is_json,
+        })
+    });
+    work.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+fn wait<T>(future: impl Future<Output = T>) -> T {
+    Handle::current().block_on(future)
+}
+
+fn is_json(printer: &crate::print::Printer) -> Result<bool, Exit> {
+    match printer.format {
+        Format::Simple | Format::Json => Ok(printer.format == Format::Json),
+        _ => Err(printer.unsupported()),
+    }
+}
+
+fn unreadable(failure: etcdutl::Failure) -> Exit {
+    Exit::new(ERROR, failure.text)
+}
+
+fn get(key: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: key.clone(),
+        ..RangeRequest::default()
+    }
+}
+
+fn get_prefix(prefix: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: if prefix.is_empty() {
+            Bytes::from_static(b"\0")
+        } else {
+            prefix.clone()
+        },
+        range_end: client::prefix_end(prefix),
+        ..RangeRequest::default()
+    }
+}

@@ -1,0 +1,172 @@
+//! What Kubernetes needs so that its objects return, and stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use api::pb::etcdserverpb::RangeRequest;
+use api::pb::mvccpb::KeyValue;
+use bytes::Bytes;
+use etcdutl::printable;
+use kubernetes::{Namespace, Object, Ownership, encryption_key};
+
+use super::get_prefix;
+use super::selection::Selection;
+use super::source::State;
+use crate::exit::{ERROR, Exit};
+
+/// Values can be large, and the first page usually decides.
+const PAGE_VALUES: i64 = 100;
+
+pub(super) const OPERATORS: &str = "an operator can replace the secrets that it owns before they are imported; stop the \
+    namespace's operators first. If more than secrets is encrypted at rest, also stop the controller manager";
+
+/// Only for inspection: the stored value is what is written.
+pub(super) fn expanded(kv: &KeyValue) -> Result<Bytes, Exit> {
+    kubernetes::expand(kv.value.clone()).ok_or_else(|| {
+        let key = printable(&kv.key);
+        Exit::new(
+            ERROR,
+            format!("Kubernetes has compressed {key} in an unknown way: use a later etcdctl"),
+        )
+    })
+}
+
+/// Sorts keys for writing. Returns the problem if no order protects a claim from running controllers.
+pub(super) fn order(
+    keys: &mut Vec<KeyValue>,
+    namespace: Option<&Namespace<'_>>,
+    load: impl Fn(&KeyValue) -> Result<KeyValue, Exit>,
+) -> Result<Option<String>, Exit> {
+    let objects = keys.iter().map(|key| Ok(Ownership::read(&expanded(&load(key)?)?)));
+    let ranks = kubernetes::ranks(&objects.collect::<Result<Vec<_>, Exit>>()?);
+    let mut ranked: Vec<(u32, KeyValue)> = ranks.into_iter().zip(keys.drain(..)).collect();
+    ranked.sort_by_cached_key(|(rank, kv)| {
+        let is_content = !namespace.is_some_and(|namespace| namespace.is_object(&kv.key));
+        // The quotas go last, because a prefix can already exceed its quota.
+        (kv.key == api::quotas::KEY, is_content, *rank, kv.create_revision)
+    });
+    let is_exposed =
+        |(rank, kv): &&(u32, KeyValue)| *rank > kubernetes::UNOWNED_PASSIVE && kubernetes::is_claim(&kv.key);
+    let problem = ranked.iter().find(is_exposed).map(|(_, claim)| {
+        format!(
+            "the claim {} has an owner or is encrypted, so running controllers can replace it with an empty one. Stop \
+             kube-controller-manager and the namespace's operators, then add --controllers-stopped",
+            printable(&claim.key)
+        )
+    });
+    keys.extend(ranked.into_iter().map(|(_, kv)| kv));
+    Ok(problem)
+}
+
+pub(super) fn is_being_deleted(kv: &KeyValue) -> bool {
+    Object::read(&kv.value).is_some_and(|object| object.is_being_deleted())
+}
+
+/// The API server's prefix. Unless the user has named it, it is the first part of the key.
+fn root<'k>(selection: &'k Selection, key: &'k [u8]) -> Option<&'k [u8]> {
+    match selection {
+        Selection::Namespace(root, _) => Some(root),
+        _ => key.iter().skip(1).position(|byte| *byte == b'/').map(|slash| &key[..slash + 2]),
+    }
+}
+
+/// Refuses to write into a namespace that Kubernetes is deleting, in `state`.
+pub(super) fn check_namespaces(
+    selection: &Selection,
+    written: &[KeyValue],
+    state: &State<'_>,
+    advice: &str,
+) -> Result<(), Exit> {
+    let objects = written
+        .iter()
+        .filter(|kv| encryption_key(&kv.value).is_some() || Object::read(&kv.value).is_some());
+    let namespaces = objects.filter_map(|kv| {
+        let root = root(selection, &kv.key)?;
+        let name = match Vec::from_iter(kv.key[root.len()..].split(|byte| *byte == b'/'))[..] {
+            [b"namespaces", name] | [_, .., name, _] => name,
+            _ => return None,
+        };
+        Some(Bytes::from([root, b"namespaces/", name].concat()))
+    });
+    let namespaces = Vec::from_iter(BTreeSet::from_iter(namespaces));
+    match state.load(&namespaces)?.iter().flatten().find(|kv| is_being_deleted(kv)) {
+        Some(kv) => Err(Exit::new(ERROR, format!("{} is terminating{advice}", printable(&kv.key)))),
+        None => Ok(()),
+    }
+}
+
+/// One value that the API server cannot decrypt makes every list of its resource fail.
+pub(super) fn check_encryption_keys(
+    selection: &Selection,
+    written: &[KeyValue],
+    current: &State<'_>,
+) -> Result<(), Exit> {
+    let mut uses = BTreeMap::new();
+    for kv in written {
+        if let (Some(name), Some(root)) = (encryption_key(&kv.value), root(selection, &kv.key)) {
+            // Each resource has its own keys.
+            let resource = kv.key[root.len()..]
+                .split_inclusive(|byte| *byte == b'/')
+                .next()
+                .unwrap_or_default();
+            uses.entry((kv.key.slice(..root.len() + resource.len()), name)).or_insert(&kv.key);
+        }
+    }
+    for ((resource, name), key) in uses {
+        let is_used = current.scan(
+            RangeRequest {
+                limit: PAGE_VALUES,
+                ..get_prefix(&resource)
+            },
+            &mut |kv| {
+                if encryption_key(&kv.value) == Some(name) {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            },
+        )?;
+        if !is_used {
+            let text = format!(
+                "{} is encrypted under {}, which no current value of {} uses. If every API server still has that key, \
+                 add --allow-unused-encryption-key",
+                printable(key),
+                printable(name),
+                printable(&resource)
+            );
+            return Err(Exit::new(ERROR, text));
+        }
+    }
+    Ok(())
+}
+
+/// A remark on each claim whose volume may be gone.
+pub(super) fn lost_volumes(
+    selection: &Selection,
+    written: &[KeyValue],
+    current: &State<'_>,
+) -> Result<Vec<String>, Exit> {
+    let mut remarks = Vec::new();
+    for kv in written.iter().filter(|kv| kubernetes::is_claim(&kv.key)) {
+        let claim = printable(&kv.key);
+        let Some(object) = Object::read(&kv.value) else {
+            remarks.push(format!("{claim} cannot be read, so check that its volume still exists"));
+            continue;
+        };
+        let name = object.text("/spec/volumeName").as_bytes();
+        let key = [root(selection, &kv.key).unwrap_or_default(), b"persistentvolumes/", name].concat();
+        let volume = current.load(&[key.into()])?.pop().flatten();
+        // The provisioner is about to delete a released volume with this policy.
+        let is_doomed = |volume: Object| {
+            let is_released = volume.text("/status/phase") != "Bound";
+            volume.is_being_deleted() || is_released && volume.text("/spec/persistentVolumeReclaimPolicy") == "Delete"
+        };
+        if !name.is_empty() && volume.is_none_or(|kv| Object::read(&kv.value).is_some_and(is_doomed)) {
+            remarks.push(format!(
+                "the volume {} of {claim} is deleted, and its data does not return",
+                printable(name)
+            ));
+        }
+    }
+    Ok(remarks)
+}

@@ -1,0 +1,151 @@
+//! The point that an undo proposes, and what it does to each key.
+
+use std::collections::BTreeMap;
+
+use api::pb::mvccpb::KeyValue;
+use bytes::Bytes;
+use etcdutl::Change;
+use kubernetes::Object;
+
+use super::selection::Selection;
+use super::source::{Source, State};
+use super::writer::Write;
+use crate::exit::{ERROR, Exit};
+
+/// Whether somebody would want to take this change back, rather than an earlier one.
+fn is_candidate(change: &Change, only_deletions: bool) -> bool {
+    let [before, after] = [&change.before, &change.after].map(|kv| kv.as_ref().map(|kv| &kv.value));
+    match [before, after].map(|value| Object::read(value?)) {
+        [Some(old), _] if old.is_being_deleted() => false,
+        [_, Some(new)] if new.is_being_deleted() => true,
+        _ if only_deletions => after.is_none(),
+        [Some(old), Some(new)] => !old.differs_only_in_status(&new),
+        _ => before != after,
+    }
+}
+
+/// The revision before the last change through `through`, or before the deletion of the namespace began.
+pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) -> Result<i64, Exit> {
+    let namespace = selection
+        .namespace()
+        .map(|namespace| Selection::Key(namespace.key(selection.argument()).into()));
+    let (watched, what) = namespace
+        .as_ref()
+        .map_or((selection, "change"), |key| (key, "deletion of the namespace"));
+    // The cluster first, and then the backup from its end, because a replay takes long.
+    let mut starts = source.entry_points();
+    starts.splice(..0, (!starts.is_empty()).then_some(1));
+    let (mut after, mut uses_backup) = (1, false);
+    loop {
+        let mut last = None;
+        let period = source.changes(watched, (after, through), uses_backup, &mut |change| {
+            if is_candidate(&change, namespace.is_some()) {
+                last = Some(change);
+            }
+            Ok(())
+        })?;
+        let gap = period.gaps.iter().rfind(|gap| !gap.is_restore);
+        let known_after = gap.map_or(period.after, |gap| gap.through);
+        if let Some(last) = last.filter(|last| last.revision > known_after) {
+            if namespace.is_some() && last.before.is_none_or(|kv| Object::read(&kv.value).is_none()) {
+                let text = "the namespace is encrypted at rest, so the start of its deletion is unknown: give --to";
+                return Err(Exit::new(ERROR, text));
+            }
+            return Ok(last.revision - 1);
+        }
+        through = known_after;
+        let is_complete = !uses_backup || known_after == after;
+        let Some(start) = starts.iter().rfind(|start| **start < through && is_complete) else {
+            let reason = source.lack_of_backup().filter(|_| through > 1);
+            let reason = reason.map_or(String::new(), |reason| format!("; earlier ones are compacted, and {reason}"));
+            return Err(Exit::new(
+                ERROR,
+                format!("there is no {what} to undo after revision {through}{reason}"),
+            ));
+        };
+        (after, uses_backup) = (*start, true);
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Create,
+    Overwrite,
+    Delete,
+    KeepLater,
+    SkipLeased,
+}
+
+impl Action {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Action::Create => "create",
+            Action::Overwrite => "overwrite",
+            Action::Delete => "delete",
+            Action::KeepLater => "keep (created later; see --delete-later)",
+            Action::SkipLeased => "skip (had a lease; see --recreate-leased)",
+        }
+    }
+}
+
+pub(super) struct Step {
+    pub key: Bytes,
+    pub action: Action,
+    /// At the point of the undo, and at the revision of the plan.
+    pub then: Option<KeyValue>,
+    pub now: Option<KeyValue>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Requests {
+    pub deletes_later: bool,
+    pub recreates_leased: bool,
+}
+
+impl Step {
+    fn new(key: Bytes, then: Option<KeyValue>, now: Option<KeyValue>, requests: Requests) -> Option<Step> {
+        let has_lease = |kv: &KeyValue| kv.lease != 0;
+        let action = match (&then, &now) {
+            (None, None) => return None,
+            (Some(then), Some(now)) if then.value == now.value => return None,
+            (None, Some(_)) if requests.deletes_later => Action::Delete,
+            (None, Some(_)) => Action::KeepLater,
+            (Some(then), now)
+                if has_lease(then) && !now.as_ref().is_some_and(has_lease) && !requests.recreates_leased =>
+            {
+                Action::SkipLeased
+            }
+            (Some(_), Some(_)) => Action::Overwrite,
+            (Some(_), None) => Action::Create,
+        };
+        Some(Step { key, action, then, now })
+    }
+
+    pub(super) fn write(&self) -> Option<Write> {
+        let leases = [&self.now, &self.then].into_iter().flatten().map(|kv| kv.lease);
+        matches!(self.action, Action::Create | Action::Overwrite | Action::Delete).then(|| Write {
+            key: self.key.clone(),
+            value: self.then.as_ref().map(|kv| kv.value.clone()),
+            lease: leases.into_iter().find(|lease| *lease != 0).unwrap_or(0),
+            planned_at: Some(self.now.as_ref().map_or(0, |kv| kv.mod_revision)),
+        })
+    }
+}
+
+/// A step for each selected key that differs between the two states, by key.
+pub(super) fn steps(
+    selection: &Selection,
+    [then, now]: [&State<'_>; 2],
+    requests: Requests,
+) -> Result<Vec<Step>, Exit> {
+    let mut revisions: BTreeMap<Bytes, [i64; 2]> = BTreeMap::new();
+    for (side, state) in [then, now].into_iter().enumerate() {
+        for kv in state.list(selection)? {
+            revisions.entry(kv.key).or_default()[side] = kv.mod_revision;
+        }
+    }
+    let keys = Vec::from_iter(revisions.into_iter().filter(|(_, [then, now])| then != now).map(|(key, _)| key));
+    let values = then.load(&keys)?.into_iter().zip(now.load(&keys)?);
+    let steps = keys.into_iter().zip(values);
+    Ok(steps.filter_map(|(key, (then, now))| Step::new(key, then, now, requests)).collect())
+}

@@ -1,0 +1,316 @@
+//! The past of the keys: from the cluster while it has the revisions, and otherwise from its backup.
+
+use std::cell::RefCell;
+use std::io::IsTerminal as _;
+use std::ops::ControlFlow;
+
+use api::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use api::pb::mvccpb::KeyValue;
+use api::pb::mvccpb::event::EventType;
+use api::pb::quorate::BackupStatusRequest;
+use api::{Code, Error};
+use bytes::Bytes;
+use client::{Client, Watch};
+use compat::cobra::Values;
+use compat::strconv::printable;
+use compat::zap::{Field, Level};
+use etcdutl::{Archive, Change, Dates, Gap, Keys, Period, Query};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::selection::{Point, Selection};
+use super::{get, unreadable, wait};
+use crate::exit::{ERROR, Exit, error_text};
+use crate::print;
+
+const PAGE_KEYS: i64 = 10_000;
+const CONCURRENT_READS: usize = 32;
+
+pub(super) struct Source {
+    pub client: Client,
+    /// The cluster's revision when the command began.
+    pub head: i64,
+    /// Or why there is none.
+    archive: Result<Archive, String>,
+    dates: RefCell<Dates>,
+}
+
+type Visitor<'v> = &'v mut dyn FnMut(Change) -> Result<(), Exit>;
+
+/// Progress is only for a person.
+fn log(level: Level, message: &str, fields: &[Field<'_>]) {
+    if level != Level::Info || std::io::stderr().is_terminal() {
+        etcdutl::log_line(level, message, fields);
+    }
+}
+
+/// Extends a period over revisions whose changes are unknown.
+fn skip(period: &mut Period, through: i64) {
+    if through <= period.through {
+        return;
+    }
+    if period.after == period.through {
+        period.after = through;
+    } else {
+        period.gaps.push(Gap {
+            after: period.through,
+            through,
+            is_restore: false,
+        });
+    }
+    period.through = through;
+}
+
+impl Source {
+    pub(super) fn open(client: Client, flags: &Values, selection: &Selection) -> Result<Source, Exit> {
+        let first = RangeRequest {
+            count_only: true,
+            ..get(&selection.range().key)
+        };
+        let header = wait(client.range(&first))?.header.unwrap_or_default();
+        let client = client.unobserved();
+        let open =
+            |url: &str| Archive::open(&etcdutl::with_identities(url.as_ref(), flags), Some(header.cluster_id), log);
+        let archive = if flags.given("backup") {
+            Ok(open(flags.text("backup")).map_err(unreadable)?)
+        } else {
+            match wait(client.backup_status(&BackupStatusRequest {})) {
+                Ok(status) if status.target.is_empty() => Err("the member has no --backup-to".to_owned()),
+                Ok(status) => open(&status.target).map_err(|failure| {
+                    let problem = printable(&format!("the backup at {} is not read: {}", status.target, failure.text));
+                    print::to_stderr(&format!("Warning: {problem}\n"));
+                    "the backup cannot be read".to_owned()
+                }),
+                Err(error) if error.code == Code::Unimplemented => {
+                    Err("this server has no continuous backup".to_owned())
+                }
+                Err(error) => Err(format!("the cluster names no backup ({}); --backup names one", error_text(&error))),
+            }
+        };
+        Ok(Source {
+            client,
+            head: header.revision,
+            archive,
+            dates: RefCell::default(),
+        })
+    }
+
+    /// Why no backup is read.
+    pub(super) fn lack_of_backup(&self) -> Option<&str> {
+        self.archive.as_ref().err().map(String::as_str)
+    }
+
+    fn clock(&self) -> Result<&Archive, Exit> {
+        let refuse = |reason| Exit::new(ERROR, format!("only a backup has times, but {reason}: give a revision"));
+        self.archive.as_ref().map_err(refuse)
+    }
+
+    /// A revision that certainly precedes the point.
+    pub(super) fn revision_before(&self, point: Point) -> Result<i64, Exit> {
+        Ok(match point {
+            Point::Revision(revision) => revision - 1,
+            Point::Time(time) => self.clock()?.revision_before(time),
+        })
+    }
+
+    /// The revision that was the latest at the point.
+    pub(super) fn revision_at(&self, point: Point) -> Result<i64, Exit> {
+        match point {
+            Point::Revision(revision) => Ok(revision),
+            // Nothing has changed since, so the backup has no later entry.
+            Point::Time(_) if self.revision_before(point)? >= self.head => Ok(self.head),
+            Point::Time(time) => self.clock()?.revision_at(time).map_err(unreadable),
+        }
+    }
+
+    pub(super) fn time_of(&self, revision: i64) -> Result<Option<u64>, Exit> {
+        let Ok(archive) = &self.archive else { return Ok(None) };
+        archive.time_of(revision, &mut self.dates.borrow_mut()).map_err(unreadable)
+    }
+
+    /// The revisions after which the backup's changes are quick to reach, oldest first.
+    pub(super) fn entry_points(&self) -> Vec<i64> {
+        self.archive.as_ref().map(Archive::snapshot_revisions).unwrap_or_default()
+    }
+
+    /// Visits the changes after one revision and through another, oldest first. With `uses_backup`, it also visits
+    /// those that the cluster has compacted, before or during the call.
+    pub(super) fn changes(
+        &self,
+        selection: &Selection,
+        (after, through): (i64, i64),
+        uses_backup: bool,
+        visit: Visitor<'_>,
+    ) -> Result<Period, Exit> {
+        let mut period = Period {
+            after,
+            through: after,
+            gaps: Vec::new(),
+        };
+        while period.through < through {
+            let Some(compacted) = self.watch(selection, &mut period.through, through, visit)? else {
+                break;
+            };
+            let through = compacted.min(through);
+            if let (Ok(archive), true) = (&self.archive, uses_backup) {
+                let query = Query {
+                    selects: &|key| selection.contains(key),
+                    after: period.through,
+                    through,
+                    wants_before: true,
+                };
+                let mut result = Ok(());
+                let part = archive.changes(query, &mut |change| {
+                    result = visit(change);
+                    if result.is_ok() {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                });
+                let part = result.and(part.map_err(unreadable))?;
+                skip(&mut period, part.after);
+                period.gaps.extend(part.gaps);
+                period.through = period.through.max(part.through);
+            }
+            skip(&mut period, through);
+        }
+        Ok(period)
+    }
+
+    /// Advances `reached` to `through`, or returns the revision of a compaction that is in the way.
+    fn watch(
+        &self,
+        selection: &Selection,
+        reached: &mut i64,
+        through: i64,
+        visit: Visitor<'_>,
+    ) -> Result<Option<i64>, Exit> {
+        let (RangeRequest { key, range_end, .. }, after) = (selection.range(), *reached);
+        // A watch may begin at the revision of a compaction, but then lacks what that revision has replaced.
+        let probe = RangeRequest {
+            revision: after,
+            count_only: true,
+            ..get(&key)
+        };
+        let is_compacted = match wait(self.client.range(&probe)) {
+            Err(error) if error.is(Error::Compacted) => true,
+            result => result.map(|_| false)?,
+        };
+        let request = WatchCreateRequest {
+            key,
+            range_end,
+            prev_kv: true,
+            ..WatchCreateRequest::default()
+        };
+        let mut watch = Watch::after(&self.client.without_timeout(), after - i64::from(is_compacted), request);
+        while let Some(response) = wait(watch.next_through(through))? {
+            if response.compact_revision > 0 {
+                return Ok(Some(response.compact_revision));
+            } else if response.canceled {
+                return Err(Exit::new(ERROR, printable(&response.cancel_reason)));
+            }
+            for event in response.events {
+                let is_deletion = event.r#type() == EventType::Delete;
+                let Some(kv) = event.kv.filter(|kv| (after + 1..=through).contains(&kv.mod_revision)) else {
+                    continue;
+                };
+                *reached = kv.mod_revision;
+                if selection.contains(&kv.key) {
+                    visit(Change {
+                        revision: kv.mod_revision,
+                        time: None,
+                        key: kv.key.clone(),
+                        after: (!is_deletion).then_some(kv),
+                        before: event.prev_kv,
+                    })?;
+                }
+            }
+        }
+        *reached = through;
+        Ok(None)
+    }
+
+    /// The keys as they were at a revision; 0 means the latest.
+    pub(super) fn state(&self, selection: &Selection, revision: i64) -> Result<State<'_>, Exit> {
+        let probe = RangeRequest {
+            revision,
+            count_only: true,
+            ..get(&selection.range().key)
+        };
+        let file = match (wait(self.client.range(&probe)), &self.archive) {
+            (Err(error), Ok(archive)) if error.is(Error::Compacted) => {
+                Some(archive.keys_at(revision).map_err(unreadable)?)
+            }
+            (Err(error), Err(reason)) if error.is(Error::Compacted) => {
+                return Err(Exit::new(ERROR, format!("revision {revision} is compacted, and {reason}")));
+            }
+            (result, _) => result.map(|_| None)?,
+        };
+        Ok(State {
+            client: &self.client,
+            revision,
+            file,
+        })
+    }
+}
+
+pub(super) struct State<'s> {
+    client: &'s Client,
+    revision: i64,
+    file: Option<Keys>,
+}
+
+impl State<'_> {
+    async fn range(&self, request: RangeRequest) -> Result<Vec<KeyValue>, Exit> {
+        let request = RangeRequest {
+            revision: self.revision,
+            ..request
+        };
+        match &self.file {
+            Some(file) => file.range(request).map_err(unreadable),
+            None => Ok(self.client.range(&request).await?.kvs),
+        }
+    }
+
+    /// Visits a range in pages of `limit` keys, until the visitor breaks. Returns whether it did.
+    pub(super) fn scan(
+        &self,
+        mut range: RangeRequest,
+        visit: &mut dyn FnMut(KeyValue) -> ControlFlow<()>,
+    ) -> Result<bool, Exit> {
+        loop {
+            let page = wait(self.range(range.clone()))?;
+            let next = page
+                .last()
+                .filter(|_| page.len() as i64 == range.limit)
+                .map(|last| [&last.key, &b"\0"[..]].concat());
+            if page.into_iter().try_for_each(&mut *visit).is_break() {
+                return Ok(true);
+            }
+            let Some(next) = next else { return Ok(false) };
+            range.key = next.into();
+        }
+    }
+
+    /// The selected keys, without their values.
+    pub(super) fn list(&self, selection: &Selection) -> Result<Vec<KeyValue>, Exit> {
+        let mut keys = Vec::new();
+        self.scan(
+            RangeRequest {
+                keys_only: true,
+                limit: PAGE_KEYS,
+                ..selection.range()
+            },
+            &mut |kv| {
+                keys.extend(selection.contains(&kv.key).then_some(kv));
+                ControlFlow::Continue(())
+            },
+        )?;
+        Ok(keys)
+    }
+
+    pub(super) fn load(&self, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, Exit> {
+        let reads = stream::iter(keys).map(async |key| Ok(self.range(get(key)).await?.pop()));
+        wait(reads.buffered(CONCURRENT_READS).try_collect())
+    }
+}

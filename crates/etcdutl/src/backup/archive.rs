@@ -1,0 +1,361 @@
+//! The past of a cluster's keys, as its backup has it: their changes, their state at a revision, and the times.
+//!
+//! A Raft entry does not record its effects, so the backup is replayed into a temporary database.
+
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::Arc;
+
+use ::backup::{Relation, SnapshotObject};
+use api::Revision;
+use api::pb::etcdserverpb::RangeRequest;
+use api::pb::mvccpb::KeyValue;
+use backend::{Bucket, RevisionKey};
+use bytes::Bytes;
+use compat::zap::{Level, display};
+use lifecycle::OfflineApplier;
+use mvcc::kv::Kv;
+use world::DynDisk;
+
+use super::replay::{Replay, TemporaryFile};
+use super::{Catalog, Selection, Until, download};
+use crate::log::Logger;
+use crate::{Failure, Keys};
+
+/// The histories that have led to the latest restore point, oldest first.
+pub struct Archive {
+    catalog: Catalog,
+    lineage: Vec<Selection>,
+    /// A temporary database needs no fsync.
+    disk: DynDisk,
+    logger: Logger,
+}
+
+/// Which changes to visit.
+#[derive(Clone, Copy)]
+pub struct Query<'q> {
+    pub selects: &'q dyn Fn(&[u8]) -> bool,
+    /// The revisions after the first, through the second.
+    pub after: i64,
+    pub through: i64,
+    /// Whether to look up [`Change::before`].
+    pub wants_before: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    pub revision: i64,
+    /// Milliseconds since 1970, if the backup has recorded it.
+    pub time: Option<u64>,
+    pub key: Bytes,
+    /// `None` for a deletion.
+    pub after: Option<KeyValue>,
+    /// `None` for a creation, and if it was not wanted or is compacted.
+    pub before: Option<KeyValue>,
+}
+
+/// No change after the revision `after` and through `through` is missing, apart from the gaps.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Period {
+    pub after: i64,
+    pub through: i64,
+    pub gaps: Vec<Gap>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Gap {
+    pub after: i64,
+    pub through: i64,
+    /// The cluster was restored or recovered there. What it has lost is not part of its past.
+    pub is_restore: bool,
+}
+
+impl std::fmt::Display for Gap {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Gap { after, through, .. } = self;
+        match self.is_restore {
+            true => write!(
+                out,
+                "the cluster was restored or recovered after revision {after}; changes that it lost are omitted"
+            ),
+            false => write!(out, "changes after revision {after} and through {through} may be missing"),
+        }
+    }
+}
+
+/// The times of the revisions of one segment.
+#[derive(Default)]
+pub struct Dates {
+    revisions: Option<RangeInclusive<i64>>,
+    /// Each revision up to the first of a pair was applied by the second.
+    marks: Vec<(i64, u64)>,
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new(error.to_string())
+}
+
+impl Archive {
+    /// With `cluster`, it ends with that cluster's newest history.
+    ///
+    /// # Errors
+    /// The target cannot be listed, or has no such history.
+    pub fn open(url: &str, cluster: Option<u64>, logger: Logger) -> Result<Archive, Failure> {
+        let catalog = Catalog::open(super::open(url, logger)?)?;
+        let last = cluster.map_or_else(|| catalog.select(Until::Newest), |cluster| catalog.select_cluster(cluster))?;
+        if let Some(denial) = denial(&last) {
+            return Err(failed(denial));
+        }
+        Ok(Archive {
+            lineage: catalog.lineage(last),
+            catalog,
+            disk: Arc::new(world::OsDisk::without_sync()),
+            logger,
+        })
+    }
+
+    /// The first and the last revision of each segment, by the names.
+    fn segments(&self) -> impl Iterator<Item = (&Selection, &::backup::SegmentObject, RangeInclusive<i64>)> {
+        self.lineage.iter().flat_map(|selection| {
+            let (history, last) = (&selection.history, selection.last_index());
+            let mut reached = history.snapshots.first().map_or((u64::MAX, 0), |it| (it.index, it.revision));
+            history.segments.iter().filter_map(move |segment| {
+                let (index, revision) = reached;
+                let end = segment
+                    .summary()
+                    .filter(|_| segment.last > index && segment.first <= last)?
+                    .revision;
+                reached = (segment.last, end);
+                // After a gap or a restore, the revision at the cut is not known.
+                let first = if segment.first <= index + 1 { revision + 1 } else { end };
+                let bound = if segment.last <= last {
+                    end
+                } else {
+                    revision.saturating_add_unsigned(last - index)
+                };
+                Some((selection, segment, first..=end.min(bound)))
+            })
+        })
+    }
+
+    /// In ascending order.
+    pub fn snapshot_revisions(&self) -> Vec<i64> {
+        let snapshots = self.lineage.iter().flat_map(|selection| {
+            let snapshots = selection.history.snapshots.iter();
+            snapshots.filter(|it| it.index <= selection.last_index()).map(|it| it.revision)
+        });
+        Vec::from_iter(std::collections::BTreeSet::from_iter(snapshots))
+    }
+
+    /// A revision that is certainly older than this time, as late as the names of the objects allow.
+    pub fn revision_before(&self, time: u64) -> i64 {
+        let snapshots = self.lineage.iter().flat_map(|selection| {
+            let snapshots = selection.history.snapshots.iter();
+            snapshots.filter(move |it| it.index <= selection.last_index() && it.taken.millis() + 1000 < time)
+        });
+        let segments = self.segments().filter(|(selection, segment, _)| {
+            segment.last <= selection.last_index() && segment.summary().is_some_and(|it| it.times.1 < time)
+        });
+        let revisions = segments.map(|(_, _, revisions)| *revisions.end());
+        revisions.chain(snapshots.map(|it| it.revision)).max().unwrap_or(0)
+    }
+
+    /// The revision that was the latest at this time.
+    ///
+    /// # Errors
+    /// The backup does not know that exactly.
+    pub fn revision_at(&self, time: u64) -> Result<i64, Failure> {
+        let selection = self.catalog.select(Until::Time(time))?;
+        let is_past =
+            |it: &Selection| it.history.name == selection.history.name && it.last_index() >= selection.last_index();
+        let revision = selection.dated_revision.filter(|_| self.lineage.iter().any(is_past));
+        revision.ok_or_else(|| {
+            Failure::new(format!("the backup has no revision of this cluster for {}", Until::Time(time)))
+        })
+    }
+
+    /// When a revision was applied, if the backup has recorded that. `dates` keeps the last segment that was needed.
+    ///
+    /// # Errors
+    /// The segment cannot be read.
+    pub fn time_of(&self, revision: i64, dates: &mut Dates) -> Result<Option<u64>, Failure> {
+        if dates.revisions.as_ref().is_none_or(|known| !known.contains(&revision)) {
+            let Some((selection, segment, revisions)) = self.segments().filter(|it| it.2.contains(&revision)).last()
+            else {
+                return Ok(None);
+            };
+            let marks = match download::segment(&selection.target, selection.history.name, segment) {
+                // Members have merged it since the listing.
+                Err(download::Unreadable::Missing(_)) => Vec::new(),
+                segment => segment?.marks,
+            };
+            dates.marks = marks.iter().filter_map(|mark| Some((mark.revision?, mark.time))).collect();
+            dates.revisions = Some(revisions);
+        }
+        Ok(dates.marks.iter().find(|(last, _)| *last >= revision).map(|(_, time)| *time))
+    }
+
+    /// A database that has this revision, unless it is older than the backup.
+    ///
+    /// # Errors
+    /// The backup does not reach that revision, or cannot be read.
+    pub fn keys_at(&self, revision: i64) -> Result<Keys, Failure> {
+        let first = |it: &Selection| it.history.snapshots.first().map_or(i64::MAX, |it| it.revision);
+        let holder = self.lineage.iter().rfind(|it| first(it) <= revision).unwrap_or(&self.lineage[0]);
+        let selection = Selection {
+            until: Until::Revision(revision.max(first(holder))),
+            ..holder.clone()
+        };
+        let file = TemporaryFile::new()?;
+        selection.fetch(&self.disk, &file.path, crate::log_nowhere)?;
+        Keys::open(&file.path)
+    }
+
+    /// Visits changes, oldest first, until the visitor breaks. Before the period, it also visits the last change of each
+    /// key that a compaction has kept.
+    ///
+    /// # Errors
+    /// The backup cannot be read.
+    pub fn changes(
+        &self,
+        query: Query<'_>,
+        visit: &mut dyn FnMut(Change) -> ControlFlow<()>,
+    ) -> Result<Period, Failure> {
+        let reaches_back = |it: &Selection| it.history.snapshots.first().is_some_and(|it| it.revision <= query.after);
+        let mut needed = &self.lineage[self.lineage.iter().rposition(reaches_back).unwrap_or(0)..];
+        // After a key rotation, the given keys may decrypt only the later histories. The period then begins with those.
+        let mut ancestors = needed[..needed.len() - 1].iter().enumerate().rev();
+        if let Some((at, denial)) = ancestors.find_map(|(at, it)| Some((at, denial(it)?))) {
+            let fields = [display("history", &needed[at].history.name), display("problem", &denial)];
+            (self.logger)(Level::Warn, "an earlier history is not searched", &fields);
+            needed = &needed[at + 1..];
+        }
+        let mut walk = Walk {
+            query,
+            visit,
+            period: Period {
+                after: query.after,
+                through: query.after,
+                gaps: Vec::new(),
+            },
+            has_begun: false,
+            has_ended: false,
+        };
+        let file = TemporaryFile::new()?;
+        for selection in needed {
+            walk.replay(&Replay {
+                selection,
+                disk: &self.disk,
+                path: &file.path,
+                logger: self.logger,
+            })?;
+        }
+        Ok(walk.period)
+    }
+}
+
+/// Why the caller may not read a history. Any other error ends the replay later.
+fn denial(Selection { target, history, .. }: &Selection) -> Option<std::io::Error> {
+    let opened = target.open_object(&format!("{}/{}", history.name, history.snapshots.first()?.file));
+    opened.err().filter(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+struct Walk<'w> {
+    query: Query<'w>,
+    visit: &'w mut dyn FnMut(Change) -> ControlFlow<()>,
+    /// It ends with the last revision that was examined.
+    period: Period,
+    has_begun: bool,
+    has_ended: bool,
+}
+
+impl Walk<'_> {
+    /// Replays one history, from the last snapshot that skips no wanted change. After a gap, it resumes at the next.
+    fn replay(&mut self, replay: &Replay<'_>) -> Result<(), Failure> {
+        let (history, last) = (&replay.selection.history, replay.selection.last_index());
+        let snapshots: &[SnapshotObject] =
+            &history.snapshots[..history.snapshots.partition_point(|it| it.index <= last)];
+        let first = snapshots.iter().rposition(|it| it.revision <= self.period.through);
+        let mut index = None;
+        for snapshot in &snapshots[first.unwrap_or(0)..] {
+            if self.has_ended || index >= Some(snapshot.index) {
+                continue;
+            }
+            replay.download(snapshot)?;
+            let opened = OfflineApplier::open_own(replay.disk, replay.path).map_err(failed)?;
+            let (after, through) = (self.period.through, opened.store().compact_revision().min(self.query.through));
+            let is_restore = index.is_none() && history.parent().is_some_and(|it| it.relation == Relation::Restored);
+            if !std::mem::replace(&mut self.has_begun, true) {
+                self.period.after = after.max(through);
+            } else if is_restore || through > after {
+                let through = through.max(after);
+                self.period.gaps.push(Gap {
+                    after,
+                    through,
+                    is_restore,
+                });
+            }
+            if self.visit_new(&opened, None)?.is_break() {
+                break;
+            }
+            drop(opened);
+            let mut visit = |database: &OfflineApplier, mark: Option<&::backup::Mark>| {
+                self.visit_new(database, mark.map(|it| it.time))
+            };
+            index = Some(replay.run(&mut snapshot.point(), last, &mut visit)?.index);
+        }
+        Ok(())
+    }
+
+    /// Visits the revisions that the database has gained.
+    fn visit_new(&mut self, database: &OfflineApplier, time: Option<u64>) -> Result<ControlFlow<()>, Failure> {
+        let (store, through) = (database.store(), database.revision().min(self.query.through));
+        if through > self.period.through {
+            let [from, to] = [self.period.through, through].map(|revision| Revision::new(revision + 1, 0).to_key());
+            let mut result = Ok(());
+            let scanned = store.backend().view().scan(Bucket::Key, &from, &to, &mut |at, stored| {
+                let key = Kv::parse(stored).map(|kv| kv.key).unwrap_or_default();
+                let Some(at) = RevisionKey::parse(at).filter(|_| !key.is_empty() && (self.query.selects)(key)) else {
+                    return ControlFlow::Continue(());
+                };
+                match change(store, at, stored, self.query.wants_before) {
+                    Ok(change) => self.has_ended = (self.visit)(Change { time, ..change }).is_break(),
+                    Err(error) => result = Err(failed(error)),
+                }
+                if self.has_ended || result.is_err() {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            });
+            scanned.map_err(failed).and(result)?;
+            self.period.through = through;
+        }
+        self.has_ended |= through == self.query.through;
+        Ok(if self.has_ended {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
+    }
+}
+
+fn change(store: &mvcc::Store, at: RevisionKey, stored: &[u8], wants_before: bool) -> Result<Change, mvcc::MvccError> {
+    let (kv, revision) = (mvcc::kv::message(&Bytes::copy_from_slice(stored))?, at.revision.main);
+    let earlier = RangeRequest {
+        key: kv.key.clone(),
+        revision: revision - 1,
+        ..RangeRequest::default()
+    };
+    let before = match wants_before && earlier.revision >= store.compact_revision() {
+        true => store.range(&earlier)?.into_message()?.kvs.pop(),
+        false => None,
+    };
+    Ok(Change {
+        revision,
+        time: None,
+        key: earlier.key,
+        after: (!at.tombstone).then_some(kv),
+        before,
+    })
+}

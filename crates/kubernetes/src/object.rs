@@ -1,0 +1,173 @@
+//! An object in any of its encodings, as JSON.
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::{compression, protobuf};
+
+/// `kubectl apply` keeps a copy of the whole object there.
+const LAST_APPLIED: &str = "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
+const HIDDEN: &str = "(hidden)";
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Object(Value);
+
+impl Object {
+    /// Built-in kinds are protobuf, and custom resources are JSON. `None` for any other value, also an encrypted one.
+    pub fn read(value: &[u8]) -> Option<Object> {
+        let value = compression::expand(Bytes::copy_from_slice(value))?;
+        let json = match value.strip_prefix(b"k8s\0") {
+            Some(envelope) => protobuf::object(envelope)?.into(),
+            None => serde_json::from_slice::<Value>(&value).ok()?,
+        };
+        let is_object = json["kind"].is_string() && (json["apiVersion"].is_string() || json["metadata"].is_object());
+        is_object.then_some(Object(json))
+    }
+
+    pub(crate) fn json(&self) -> &Value {
+        &self.0
+    }
+
+    /// The string at a JSON pointer, or an empty one.
+    pub fn text(&self, pointer: &str) -> &str {
+        self.0.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    pub fn is_being_deleted(&self) -> bool {
+        !self.text("/metadata/deletionTimestamp").is_empty()
+            || self.0["kind"] == "Namespace" && self.0["status"]["phase"] == "Terminating"
+    }
+
+    fn managers(&self) -> &[Value] {
+        self.0["metadata"]["managedFields"].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// The field manager that wrote this version: the last one of those whose entry is new.
+    pub fn manager(&self, previous: Option<&Object>) -> Option<&str> {
+        let is_new = |entry: &&Value| previous.is_none_or(|previous| !previous.managers().contains(entry));
+        let last = self.managers().iter().filter(is_new).max_by_key(|entry| entry["time"].as_str());
+        last?["manager"].as_str()
+    }
+
+    /// Without what the API server changes at every write.
+    fn content(&self) -> Value {
+        let mut json = self.0.clone();
+        if let Some(metadata) = json.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.retain(|name, _| name != "managedFields" && name != "resourceVersion");
+        }
+        json
+    }
+
+    pub fn differs_only_in_status(&self, other: &Object) -> bool {
+        let [one, other] = [self, other].map(|object| {
+            let mut content = object.content();
+            content["status"] = Value::Null;
+            content
+        });
+        one == other
+    }
+
+    /// For people. With `hides_data`, the values of a Secret are replaced.
+    pub fn shown(&self, hides_data: bool) -> Value {
+        let mut json = self.content();
+        for pointer in ["/data", "/stringData", LAST_APPLIED].into_iter().filter(|_| hides_data) {
+            match json.pointer_mut(pointer) {
+                Some(Value::Object(values)) => values.values_mut().for_each(|value| *value = HIDDEN.into()),
+                Some(value) => *value = HIDDEN.into(),
+                None => {}
+            }
+        }
+        json
+    }
+}
+
+/// The key counts too, because a Secret may be encrypted or in another encoding. `--etcd-prefix` can be any path.
+pub fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
+    object.map_or_else(
+        || key.split(|byte| *byte == b'/').any(|part| part == b"secrets"),
+        |object| object.text("/kind") == "Secret",
+    )
+}
+
+/// The provider and the key's name of a value that is encrypted at rest, such as `aescbc:v1:key1`.
+pub fn encryption_key(value: &[u8]) -> Option<&[u8]> {
+    let rest = value.strip_prefix(b"k8s:enc:")?;
+    let mut colons = (0..rest.len()).filter(|at| rest[*at] == b':');
+    Some(&rest[..colons.nth(2)?])
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::encoding::{bytes, int64};
+    use serde_json::json;
+
+    use super::*;
+
+    fn field(number: u32, parts: &[&[u8]]) -> Vec<u8> {
+        let mut out = Vec::new();
+        bytes::encode(number, &parts.concat(), &mut out);
+        out
+    }
+
+    fn number(number: u32, value: i64) -> Vec<u8> {
+        let mut out = Vec::new();
+        int64::encode(number, &value, &mut out);
+        out
+    }
+
+    fn stored(version: &str, kind: &str, content: &[&[u8]]) -> Vec<u8> {
+        let types = field(1, &[&field(1, &[version.as_bytes()]), &field(2, &[kind.as_bytes()])]);
+        [&b"k8s\0"[..], &types, &field(2, content)].concat()
+    }
+
+    #[test]
+    fn built_in_types_have_their_field_names_and_unknown_fields_their_numbers() {
+        let metadata = field(1, &[&field(1, &[b"web"]), &field(2, &[]), &field(8, &[&number(1, 86_400)])]);
+        let port = field(1, &[&number(3, 80), &field(4, &[&number(1, 1), &field(3, &[b"http"])])]);
+        let selector = field(2, &[&field(1, &[b"app"]), &field(2, &[])]);
+        let value = stored("v1", "Service", &[&metadata, &field(2, &[&port, &selector, &number(999, -1)])]);
+        let expected = json!({
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": "web", "creationTimestamp": "1970-01-02T00:00:00Z"},
+            "spec": {"ports": [{"port": 80, "targetPort": "http"}], "selector": {"app": ""}, "999": [-1]},
+        });
+        assert_eq!(Object::read(&value).unwrap().shown(false), expected);
+        let later = Object::read(&stored("new.k8s.io/v9", "Thing", &[&metadata, &field(2, &[b"text"])])).unwrap();
+        assert_eq!((later.text("/metadata/name"), later.text("/2/0")), ("web", "text"));
+        for other in [&value[..value.len() - 1], b"k8s:enc:aescbc:v1:key:", b"{}", b"[1]", b""] {
+            assert_eq!(Object::read(other), None);
+        }
+    }
+
+    #[test]
+    fn a_secret_shows_its_data_only_on_request() {
+        let applied = [
+            &field(1, &[b"kubectl.kubernetes.io/last-applied-configuration"])[..],
+            &field(2, &[b"cHc="]),
+        ];
+        let data = field(2, &[&field(1, &[b"password"]), &field(2, &[b"pw"])]);
+        let secret = Object::read(&stored("v1", "Secret", &[&field(1, &[&field(12, &applied)]), &data])).unwrap();
+        assert!(is_secret(b"/other", Some(&secret)));
+        assert_eq!(
+            [true, false].map(|hides| secret.shown(hides).to_string().matches("cHc=").count()),
+            [0, 2]
+        );
+        assert!(is_secret(b"/registry/secrets/ns/tls", None) && !is_secret(b"/app/nosecrets", None));
+        assert_eq!(encryption_key(b"k8s:enc:aescbc:v1:key1:a:b"), Some(&b"aescbc:v1:key1"[..]));
+    }
+
+    #[test]
+    fn the_manager_of_a_version_is_the_one_whose_entry_is_new() {
+        let version = |time: &str, ready: bool| {
+            let managers = json!([{"manager": "kubectl", "time": "5"}, {"manager": "kubelet", "time": time}]);
+            Object(json!({"kind": "Pod", "metadata": {"managedFields": managers}, "status": {"ready": ready}}))
+        };
+        let (first, second) = (version("1", false), version("2", true));
+        assert_eq!(
+            [first.manager(None), second.manager(Some(&first))],
+            [Some("kubectl"), Some("kubelet")]
+        );
+        assert!(first.differs_only_in_status(&second));
+    }
+}

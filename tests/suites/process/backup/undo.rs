@@ -1,0 +1,378 @@
+//! `etcdctl history` and `etcdctl undo`, from the cluster and from its backup.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+
+use serde_json::{Value, json};
+use world::{Rng as _, SplitMix};
+
+use super::*;
+
+/// Runs command lines as a shell reads them, so that a test can paste a printed one.
+struct Shell<'m>(&'m Member);
+
+impl Shell<'_> {
+    fn run(&self, line: &str) -> Output {
+        let programs = testkit::member::etcd_binary().with_file_name("");
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-ec", line])
+            .env("PATH", path)
+            .env("ETCDCTL_ENDPOINTS", &self.0.endpoint);
+        shell.output().unwrap()
+    }
+
+    fn ok(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn fails(&self, line: &str, problem: &str) {
+        let output = self.run(line);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success() && text.contains(problem), "{line}: {text}");
+    }
+
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{line} -w json"))).unwrap()
+    }
+
+    fn value(&self, key: &str) -> String {
+        self.ok(&format!("etcdctl get --print-value-only -- {key}")).trim_end().to_owned()
+    }
+
+    fn revision(&self) -> i64 {
+        self.json("etcdctl get none")["header"]["revision"].as_i64().unwrap()
+    }
+
+    fn compact(&self) {
+        self.ok(&format!("etcdctl compaction --physical {}", self.revision()));
+    }
+
+    /// Runs a command, and then the last one that it has printed.
+    fn follow(&self, line: &str) -> String {
+        self.ok(last_command(&self.ok(line)))
+    }
+
+    fn put_object(&self, key: &str, kind: &str, mut object: Value) {
+        (object["apiVersion"], object["kind"]) = (json!("v1"), json!(kind));
+        self.ok(&format!("etcdctl put /registry/{key} '{object}'"));
+    }
+}
+
+fn last_command(output: &str) -> &str {
+    output
+        .lines()
+        .rfind(|line| line.starts_with("  etcdctl undo"))
+        .unwrap_or_else(|| panic!("{output}"))
+}
+
+fn member_without_backup() -> (Member, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    (MemberSpec::new(dir.path()).start(), dir)
+}
+
+#[test]
+fn an_undo_writes_one_key_and_prints_its_continuation_and_its_reverse() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    let key = r"$'-it\'s\xff\x1b'";
+    shell.ok(&format!(r"etcdctl put -- {key} good; etcdctl put -- {key}-canary 1"));
+    shell.ok(&format!(r"etcdctl put -- {key} $'bad\x1b[2J'; etcdctl put -- {key}-canary 2"));
+    let plan = shell.ok(&format!("etcdctl undo -- {key}"));
+    assert!(plan.contains("    - bad\\x1b[2J\n    + good\n") && !plan.contains('\x1b'), "{plan}");
+    assert_eq!(shell.revision(), 5, "a plan writes nothing");
+    let done = shell.ok(last_command(&plan));
+    assert_eq!([shell.value(key), shell.value(&format!("{key}-canary"))], ["good", "2"]);
+    assert!(shell.ok(last_command(&plan)).contains("1 already equal"));
+    assert_eq!(shell.revision(), 6, "a repeat writes nothing");
+    shell.follow(last_command(&done));
+    assert_eq!(shell.value(key), "bad\x1b[2J");
+    shell.fails(last_command(&plan), "skip (changed meanwhile)");
+
+    shell.fails("etcdctl undo k --yes", "--plan-revision");
+    shell.fails("etcdctl undo k --yes --plan-revision=5 --to=5m", "another plan each time");
+    shell.fails("etcdctl undo k --to=", "expected a revision");
+    shell.fails("etcdctl undo k", "there is no change to undo after revision 1");
+    shell.fails("etcdctl history k --since=1h", "only a backup has times");
+    shell.compact();
+    shell.fails(
+        "etcdctl undo k --to=3",
+        "revision 3 is compacted, and the member has no --backup-to",
+    );
+    let history = shell.ok("etcdctl history --prefix '' --since=7");
+    assert!(
+        history.starts_with("This covers the changes after revision 7 and through 7.\nEarlier"),
+        "{history}"
+    );
+}
+
+#[test]
+fn the_readme_shows_real_output() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    shell.ok("etcdctl put /app/replicas 30; etcdctl put /app/replicas 0");
+    let output = shell.ok("etcdctl undo /app/replicas");
+    let sample = format!("$ etcdctl undo /app/replicas\n{output}```");
+    assert!(include_str!("../../../../README.md").contains(&sample), "{sample}");
+}
+
+#[test]
+fn later_and_leased_keys_change_only_on_request_and_no_lease_is_dropped() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    let grant = || shell.json("etcdctl lease grant 1000")["ID"].as_i64().unwrap();
+    let (lease, revoked) = (grant(), grant());
+    shell.ok(&format!(
+        "etcdctl put a/lock 1 --lease={lease:x}; etcdctl put a/gone 1 --lease={revoked:x}"
+    ));
+    shell.ok(&format!(
+        "etcdctl put a/held 1; etcdctl put a/held 2 --lease={lease:x}; etcdctl put a/later 1"
+    ));
+    shell.ok(&format!("etcdctl del a/lock; etcdctl lease revoke {revoked:x}"));
+    let state = || {
+        let kvs = shell.json("etcdctl get --prefix a/")["kvs"].as_array().unwrap().clone();
+        Vec::from_iter(kvs.iter().map(|kv| kv["lease"].as_i64().unwrap_or(0)))
+    };
+    shell.follow("etcdctl undo --prefix a/ --to=4");
+    assert_eq!((shell.value("a/held"), state()), ("1".to_owned(), vec![lease, 0]));
+    let plan = shell.ok("etcdctl undo --prefix a/ --to=4 --delete-later --recreate-leased");
+    shell.fails(last_command(&plan), "skip (lease expired) a/gone");
+    assert_eq!((shell.value("a/lock"), state()), ("1".to_owned(), vec![lease, lease]));
+}
+
+#[test]
+fn a_history_needs_only_the_permission_to_read_its_keys() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    shell.ok("etcdctl put a/x/1 12; etcdctl put a/y 1; etcdctl put a/x/1 12345; etcdctl del a/y; etcdctl put b 1");
+    shell.ok(
+        "etcdctl user add root:secret; etcdctl user grant-role root root; etcdctl user add u:secret
+              etcdctl role add r; etcdctl role grant-permission r read a/ --prefix; etcdctl user grant-role u r
+              etcdctl auth enable",
+    );
+    let history = |options: &str| shell.ok(&format!("etcdctl --user=u:secret history --prefix a/ {options}"));
+    let period = "This covers the changes after revision 3 and through 6.\n";
+    assert_eq!(
+        history("--since=4 --diff --until=99"),
+        format!("4  update  a/x/1\n    - 12\n    + 12345\n5  delete  a/y\n    - 1\n{period}")
+    );
+    assert_eq!(
+        history("--since=4 --deletions --values"),
+        format!("5  delete  a/y\n    1\n{period}")
+    );
+    let summary: Value = serde_json::from_str(&history("--summary -w json")).unwrap();
+    let totals = summary["prefixes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| json!([it["prefix"], it["changes"], it["netBytes"]]));
+    assert_eq!(Value::from_iter(totals), json!([["a/", 2, 0], ["a/x/", 2, 10]]));
+    shell.fails("etcdctl --user=u:secret history b", "permission denied");
+    assert!(!shell.ok("etcdctl --user=root:secret undo b --delete-later").contains("secret"));
+}
+
+#[tokio::test]
+async fn a_namespace_returns_from_the_backup_to_before_its_deletion_began() {
+    let fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let shell = Shell(&member);
+    let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let claim = json!({"metadata": {"ownerReferences": [{"uid": "set"}]}, "spec": {"volumeName": "disk"}});
+    shell.put_object("namespaces/shop", "Namespace", json!({}));
+    shell.put_object("persistentvolumeclaims/shop/data", "PersistentVolumeClaim", claim);
+    shell.put_object("statefulsets/shop/db", "StatefulSet", json!({"metadata": {"uid": "set"}}));
+    shell.put_object("secrets/shop/plain", "Secret", json!({"data": {"password": "c2VjcmV0"}}));
+    shell.ok("etcdctl put /registry/secrets/shop/tls k8s:enc:aescbc:v1:old:...");
+    shell.ok("etcdctl put /registry/secrets/other/tls k8s:enc:aescbc:v1:new:...");
+    let before = shell.revision();
+    shell.put_object("namespaces/shop", "Namespace", deleted.clone());
+    shell.ok(
+        "for kind in secrets statefulsets persistentvolumeclaims; do etcdctl del --prefix /registry/$kind/shop/; done",
+    );
+    shell.put_object("namespaces/shop", "Namespace", deleted);
+    let undo = "etcdctl undo --kubernetes-namespace shop";
+    shell.fails(undo, "/registry/namespaces/shop is terminating, so");
+    shell.fails("etcdctl undo /registry/secrets/shop/plain", "is terminating");
+    shell.ok("etcdctl del /registry/namespaces/shop; etcdctl del /registry/secrets/other/none");
+    back_up(&member).await;
+    take_snapshot(&member).await;
+    back_up(&member).await;
+    shell.compact();
+
+    let history =
+        |options: &str| shell.ok(&format!("etcdctl history --kubernetes-namespace shop --since=1h {options}"));
+    assert_eq!(history("--deletions").matches("Z  delete  /registry/").count(), 5);
+    assert!(history("--values").contains("(encrypted at rest under aescbc:v1:old"));
+    assert_eq!(
+        ["--values --diff", "--values --show-secrets"].map(|it| history(it).contains("c2VjcmV0")),
+        [false, true]
+    );
+    shell.fails(&format!("{undo} --to={}", before + 1), "choose an earlier point");
+    shell.fails(undo, "which no current value of /registry/secrets/ uses");
+    shell.ok("etcdctl put /registry/secrets/other/tls2 k8s:enc:aescbc:v1:old:...");
+    shell.fails(undo, "then add --controllers-stopped");
+    let plan = shell.json(&format!("{undo} --controllers-stopped"));
+    assert_eq!(plan["toRevision"], before);
+    assert!(plan["warnings"].to_string().contains("the volume disk of"), "{plan}");
+    let done = shell.json(plan["command"].as_str().unwrap());
+    let written = Vec::from_iter(done["results"].as_array().unwrap().iter().map(|it| it["key"].as_str().unwrap()));
+    let order = [
+        "namespaces/shop",
+        "secrets/shop/plain",
+        "statefulsets/shop/db",
+        "persistentvolumeclaims/shop/data",
+        "secrets/shop/tls",
+    ];
+    assert_eq!(written, order.map(|key| format!("/registry/{key}")));
+}
+
+#[tokio::test]
+async fn an_object_returns_to_before_a_change_of_more_than_its_status_or_to_a_time() {
+    let fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let (shell, key) = (Shell(&member), "/registry/pods/shop/web");
+    for (image, ready) in [(1, false), (1, true), (2, true), (2, false), (2, true)] {
+        shell.put_object(
+            "pods/shop/web",
+            "Pod",
+            json!({"spec": {"image": image}, "status": {"ready": ready}}),
+        );
+        back_up(&member).await;
+    }
+    let changes = shell.json(&format!("etcdctl history {key}"))["changes"].take();
+    assert_eq!(
+        shell.json(&format!("etcdctl undo {key}"))["toRevision"],
+        changes[2]["revision"].as_i64().unwrap() - 1
+    );
+    let time = changes[0]["time"].as_str().unwrap();
+    shell.follow(&format!("etcdctl undo {key} --to={time}"));
+    assert!(shell.value(key).contains(r#""image":1"#) && shell.value(key).contains("false"));
+    let since = shell.json(&format!("etcdctl history {key} --since={}", changes[3]["time"]));
+    assert_eq!(since["changes"][0], changes[3]);
+}
+
+/// Each change: its revision, its key, and the value unless it is a deletion.
+#[derive(Default)]
+struct Model(Vec<(i64, String, Option<String>)>);
+
+impl Model {
+    fn state(&self, revision: i64) -> BTreeMap<&str, &str> {
+        let changes = self.0.iter().filter(|change| change.0 <= revision);
+        let last = BTreeMap::from_iter(changes.map(|(_, key, value)| (&**key, value.as_deref())));
+        last.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+    }
+
+    fn change(&mut self, shell: &Shell<'_>, rng: &mut SplitMix) {
+        let (key, value) = (format!("m/{}/{}", rng.below(2), rng.below(3)), rng.below(1 << 30).to_string());
+        let revision = |line: String| shell.json(&line)["header"]["revision"].as_i64().unwrap();
+        if rng.below(4) > 0 {
+            self.0.push((revision(format!("etcdctl put {key} {value}")), key, Some(value)));
+        } else {
+            let (prefix, revision) = (&key[..4], revision(format!("etcdctl del --prefix {}", &key[..4])));
+            let keys = self.state(i64::MAX).into_keys().filter(|key| key.starts_with(prefix));
+            self.0.extend(Vec::from_iter(keys.map(|key| (revision, key.to_owned(), None))));
+        }
+    }
+
+    fn check_history(&self, shell: &Shell<'_>, since: i64, options: &str) {
+        let history = shell.json(&format!("etcdctl history --prefix m/ --values --since={since} {options}"));
+        assert_eq!(
+            [&history["period"]["after"], &history["period"]["through"]],
+            [since - 1, shell.revision()]
+        );
+        assert!(
+            history["period"]["gaps"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|gap| gap["isRestore"] == true),
+            "{history}"
+        );
+        let listed = history["changes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| json!([it["revision"], it["key"], (it["operation"] != "delete").then(|| &it["value"][0])]));
+        let expected = self.0.iter().filter(|change| change.0 >= since).map(|change| json!(change));
+        assert_eq!(Value::from_iter(listed), Value::from_iter(expected));
+    }
+
+    /// Another client writes between the plan and its confirmation.
+    fn check_undo(&mut self, shell: &Shell<'_>, rng: &mut SplitMix, to: i64, options: &str) {
+        let plan = shell.json(&format!("etcdctl undo --prefix m/ --delete-later --to={to} {options}"));
+        let seen = plan["planRevision"].as_i64().unwrap();
+        self.change(shell, rng);
+        let changed = shell.revision();
+        // The second run is a supervisor's retry.
+        for _ in 0..2 {
+            shell.run(plan["command"].as_str().unwrap());
+        }
+        let (then, planned, now) = (self.state(to), self.state(seen), self.state(changed));
+        let keys = std::collections::BTreeSet::from_iter(then.keys().chain(planned.keys()));
+        let differing = Vec::from_iter(keys.into_iter().filter(|key| then.get(*key) != planned.get(*key)));
+        assert_eq!(plan["steps"].as_array().unwrap().len(), differing.len());
+        let untouched = differing.into_iter().filter(|key| planned.get(*key) == now.get(*key));
+        let mut writes = Vec::from_iter(
+            untouched.map(|key| (changed + 1, (*key).to_owned(), then.get(key).map(|it| (*it).to_owned()))),
+        );
+        assert_eq!(shell.revision(), changed + i64::from(!writes.is_empty()));
+        // The order within the transaction is the plan's.
+        writes.sort_by_key(|write| plan["steps"].as_array().unwrap().iter().position(|step| step["key"] == write.1));
+        self.0.extend(writes);
+        self.check_history(shell, changed.min(seen + 1), options);
+    }
+}
+
+#[tokio::test]
+async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_encryption() {
+    use age::secrecy::ExposeSecret as _;
+    for seed in 1..=2 {
+        let (key, mut rng, mut model) = (age::pq::Identity::generate(), SplitMix(seed), Model::default());
+        let mut fixture = BackupMember::new(&[&format!("--backup-recipients={}", key.to_public())]);
+        let identity = fixture.dir.path().join("backup.key");
+        fs::write(&identity, key.to_string().expose_secret()).unwrap();
+        let options = format!("--identity={}", identity.display());
+        for life in 1..=2 {
+            let member = fixture.spec.start();
+            let has_snapshot = || fixture.histories().get(life - 1).is_some_and(|it| it.restorable().is_some());
+            until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
+            let shell = Shell(&member);
+            let start = back_up(&member).await;
+            for _ in 0..25 {
+                let earlier = model.0.get(rng.below(model.0.len() as u64 + 1) as usize).map_or(start, |it| it.0);
+                match rng.below(10) {
+                    0 => {
+                        back_up(&member).await;
+                        shell.compact();
+                    }
+                    1 => take_snapshot(&member).await,
+                    2 => model.check_history(&shell, earlier, &options),
+                    3 => model.check_undo(&shell, &mut rng, earlier, &options),
+                    _ => model.change(&shell, &mut rng),
+                }
+            }
+            // The restore loses the changes after this revision.
+            let kept = back_up(&member).await;
+            model.change(&shell, &mut rng);
+            back_up(&member).await;
+            shell.compact();
+            model.check_history(&shell, 2, &options);
+            shell.fails("etcdctl history --prefix m/ --since=1h", "is not read");
+            assert!(member.terminate().success());
+            model.0.retain(|change| change.0 <= kept);
+            fixture.spec.data = fixture.dir.path().join(format!("restored {life}"));
+            let url = ::backup::with_identity(&fixture.url, identity.to_str().unwrap());
+            let restored = Restore {
+                bump_revision: 1000,
+                mark_compacted: true,
+                ..restore_options(&url, &fixture.spec.data, Until::Revision(kept))
+            };
+            restore(&disk(), &restored, etcdutl::log_nowhere).unwrap();
+        }
+    }
+}
