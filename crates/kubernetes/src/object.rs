@@ -83,10 +83,9 @@ impl Object {
 
 /// The key counts too, because a Secret may be encrypted or in another encoding. `--etcd-prefix` can be any path.
 pub fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
-    object.map_or_else(
-        || key.split(|byte| *byte == b'/').any(|part| part == b"secrets"),
-        |object| object.text("/kind") == "Secret",
-    )
+    let has_that_name = |it: &Object| [it.text("/metadata/name"), it.text("/metadata/namespace")].contains(&"secrets");
+    object.is_some_and(|it| it.text("/kind") == "Secret")
+        || key.split(|byte| *byte == b'/').any(|part| part == b"secrets") && !object.is_some_and(has_that_name)
 }
 
 /// The provider and the key's name of a value that is encrypted at rest, such as `aescbc:v1:key1`.

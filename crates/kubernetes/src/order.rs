@@ -119,8 +119,12 @@ impl<'n> Namespace<'n> {
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.is_object(key)
-            || matches!(parts(key).get(self.prefix_parts..), Some([_, .., name, _]) if *name == self.name)
+        match parts(key).get(self.prefix_parts..) {
+            // A cluster-scoped custom resource: GROUP/RESOURCE/NAME.
+            Some([group, _, _]) if group.contains(&b'.') => false,
+            Some([_, .., name, _]) => *name == self.name,
+            _ => self.is_object(key),
+        }
     }
 }
 
@@ -139,6 +143,7 @@ mod tests {
         let outside = [
             "namespaces/other",
             "secrets/a",
+            "example.com/secrets/a",
             "secrets/other/a",
             "pods/namespaces/secrets",
             "pods/secrets2/a",

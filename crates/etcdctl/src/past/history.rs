@@ -152,7 +152,7 @@ pub(super) fn history(invocation: &Invocation) -> Result<(), Exit> {
         print::out(b"{\"changes\":[");
     }
     let mut period = source.changes(selection, (after, through), true, &mut |mut change| {
-        change.time = change.time.map_or_else(|| source.time_of(change.revision), |time| Ok(Some(time)))?;
+        change.time = change.time.or_else(|| source.time_of(change.revision));
         if matches!((since, change.time), (Some(Point::Time(since)), Some(time)) if time < since) {
             last_too_early = change.revision;
         } else if flags.flag("deletions") && change.after.is_some() {
@@ -186,21 +186,16 @@ pub(super) fn history(invocation: &Invocation) -> Result<(), Exit> {
         (false, true) => "],\n".to_owned(),
         (false, false) => String::new(),
     };
-    print::out((lead + &describe(invocation, &period, is_shortened)?).as_bytes());
+    print::out((lead + &describe(invocation, &period, is_shortened)).as_bytes());
     Ok(())
 }
 
-fn describe(
-    Invocation { source, is_json, .. }: &Invocation,
-    period: &Period,
-    is_shortened: bool,
-) -> Result<String, Exit> {
-    let time = |revision| Ok::<_, Exit>(source.time_of(revision)?.map(format_millis));
-    let times = [time(period.after)?, time(period.through)?];
+fn describe(Invocation { source, is_json, .. }: &Invocation, period: &Period, is_shortened: bool) -> String {
+    let times = [period.after, period.through].map(|revision| source.time_of(revision).map(format_millis));
     if *is_json {
         let mut period = json!(period);
         [period["afterTime"], period["throughTime"]] = times.map(|time| json!(time));
-        return Ok(format!("\"period\":{period}}}\n"));
+        return format!("\"period\":{period}}}\n");
     }
     let [from, to] = times.map(|time| time.map_or(String::new(), |time| format!(" ({time})")));
     let mut text = format!(
@@ -212,5 +207,5 @@ fn describe(
         text += &format!("Earlier ones are compacted, and {reason}.\n");
     }
     text.extend(period.gaps.iter().map(|gap| format!("Gap: {gap}.\n")));
-    Ok(text)
+    text
 }

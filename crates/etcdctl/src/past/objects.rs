@@ -89,7 +89,15 @@ pub(super) fn check_namespaces(
         Some(Bytes::from([root, b"namespaces/", name].concat()))
     });
     let namespaces = Vec::from_iter(BTreeSet::from_iter(namespaces));
-    match state.load(&namespaces)?.iter().flatten().find(|kv| is_being_deleted(kv)) {
+    let unchecked =
+        |exit: Exit| Exit::new(ERROR, format!("cannot read the namespaces of these objects: {}", exit.message));
+    match state
+        .load(&namespaces)
+        .map_err(unchecked)?
+        .iter()
+        .flatten()
+        .find(|kv| is_being_deleted(kv))
+    {
         Some(kv) => Err(Exit::new(ERROR, format!("{} is terminating{advice}", printable(&kv.key)))),
         None => Ok(()),
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use etcdutl::Change;
 use kubernetes::Object;
 
+use super::objects;
 use super::selection::Selection;
 use super::source::{Source, State};
 use super::writer::Write;
@@ -32,6 +33,15 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
     let (watched, what) = namespace
         .as_ref()
         .map_or((selection, "change"), |key| (key, "deletion of the namespace"));
+    if let Some(key) = namespace.as_ref().map(Selection::argument)
+        && let Some(live) = source.state(selection, through)?.load(std::slice::from_ref(key))?.pop().flatten()
+        && !objects::is_being_deleted(&live)
+    {
+        return Err(Exit::new(
+            ERROR,
+            "the namespace exists. To return its objects to an earlier point, give --to",
+        ));
+    }
     // The cluster first, and then the backup from its end, because a replay takes long.
     let mut starts = source.entry_points();
     starts.splice(..0, (!starts.is_empty()).then_some(1));
@@ -56,8 +66,14 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
         through = known_after;
         let is_complete = !uses_backup || known_after == after;
         let Some(start) = starts.iter().rfind(|start| **start < through && is_complete) else {
-            let reason = source.lack_of_backup().filter(|_| through > 1);
-            let reason = reason.map_or(String::new(), |reason| format!("; earlier ones are compacted, and {reason}"));
+            let reason = source
+                .lack_of_backup()
+                .unwrap_or("the backup that can be read begins there or has a gap");
+            let reason = if through > 1 {
+                format!("; earlier ones are compacted, and {reason}")
+            } else {
+                String::new()
+            };
             return Err(Exit::new(
                 ERROR,
                 format!("there is no {what} to undo after revision {through}{reason}"),

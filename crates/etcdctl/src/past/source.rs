@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::io::IsTerminal as _;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use api::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use api::pb::mvccpb::KeyValue;
@@ -24,6 +25,7 @@ use crate::print;
 
 const PAGE_KEYS: i64 = 10_000;
 const CONCURRENT_READS: usize = 32;
+const SILENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Source {
     pub client: Client,
@@ -118,13 +120,18 @@ impl Source {
             Point::Revision(revision) => Ok(revision),
             // Nothing has changed since, so the backup has no later entry.
             Point::Time(_) if self.revision_before(point)? >= self.head => Ok(self.head),
-            Point::Time(time) => self.clock()?.revision_at(time).map_err(unreadable),
+            Point::Time(time) => self.clock()?.revision_at(time).map_err(|failure| {
+                let text = format!(
+                    "{}. The newest changes reach it within seconds; a revision always works",
+                    failure.text
+                );
+                Exit::new(ERROR, text)
+            }),
         }
     }
 
-    pub(super) fn time_of(&self, revision: i64) -> Result<Option<u64>, Exit> {
-        let Ok(archive) = &self.archive else { return Ok(None) };
-        archive.time_of(revision, &mut self.dates.borrow_mut()).map_err(unreadable)
+    pub(super) fn time_of(&self, revision: i64) -> Option<u64> {
+        self.archive.as_ref().ok()?.time_of(revision, &mut self.dates.borrow_mut())
     }
 
     /// The revisions after which the backup's changes are quick to reach, oldest first.
@@ -203,7 +210,16 @@ impl Source {
             ..WatchCreateRequest::default()
         };
         let mut watch = Watch::after(&self.client.without_timeout(), after - i64::from(is_compacted), request);
-        while let Some(response) = wait(watch.next_through(through))? {
+        loop {
+            // A watch reconnects for ever, but a read fails after `--command-timeout`.
+            let Ok(response) = wait(async { tokio::time::timeout(SILENCE, watch.next_through(through)).await }) else {
+                wait(self.client.range(&RangeRequest {
+                    revision: 0,
+                    ..probe.clone()
+                }))?;
+                continue;
+            };
+            let Some(response) = response? else { break };
             if response.compact_revision > 0 {
                 return Ok(Some(response.compact_revision));
             } else if response.canceled {
@@ -267,7 +283,9 @@ impl State<'_> {
             ..request
         };
         match &self.file {
-            Some(file) => file.range(request).map_err(unreadable),
+            Some(file) => file.range(request).map_err(|failure| {
+                Exit::new(ERROR, format!("the backup lacks revision {}: {}", self.revision, failure.text))
+            }),
             None => Ok(self.client.range(&request).await?.kvs),
         }
     }

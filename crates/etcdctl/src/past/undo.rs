@@ -194,6 +194,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let has = |action| steps.iter().any(|step| step.action == action);
     let are_stopped = flags.flag("controllers-stopped");
     let mut warnings = objects::lost_volumes(selection, &puts, &latest)?;
+    warnings.extend(steps.iter().filter(is_put).filter_map(caveat));
     if selection.namespace().is_some() && has(Action::Create) && !are_stopped && exposed_claim.is_none() {
         warnings.push(objects::OPERATORS.to_owned());
     }
@@ -223,7 +224,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let reverse = String::from_iter(reverse.into_iter().filter(|(action, _)| has(*action)).map(|(_, flag)| flag));
     let report = Report {
         to_revision: to,
-        to_time: source.time_of(to)?.map(format_millis),
+        to_time: source.time_of(to).map(format_millis),
         plan_revision: seen,
         steps: steps.iter().map(show).collect(),
         warnings,
@@ -235,6 +236,18 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         exposed_claim: exposed_claim.filter(|_| !are_stopped),
         report,
     })
+}
+
+/// Why a key may not stay after this write.
+fn caveat(step: &Step) -> Option<String> {
+    let (then, key) = (step.then.as_ref()?, printable(&step.key));
+    if objects::is_being_deleted(then) {
+        return Some(format!(
+            "{key} was already being deleted, so it will not stay; etcdctl history shows since when"
+        ));
+    }
+    let gains_lease = then.lease != 0 && step.now.as_ref().is_some_and(|now| now.lease == 0);
+    gains_lease.then(|| format!("{key} gets its lease back, and keeps it also if you take this undo back"))
 }
 
 /// An undo of the same keys in the same cluster. It holds no password.

@@ -22,7 +22,9 @@ impl Values {
         let hides = !self.shows_secrets && kubernetes::is_secret(&kv.key, object.as_ref());
         let lines = |text: &str| text.split('\n').map(printable).collect();
         match (object, kubernetes::encryption_key(&kv.value), std::str::from_utf8(&kv.value)) {
-            (Some(object), ..) => lines(&format!("{:#}", object.shown(hides))),
+            (Some(object), ..) if !hides || object.text("/kind") == "Secret" => {
+                lines(&format!("{:#}", object.shown(hides)))
+            }
             (_, Some(key), _) => vec![format!("(encrypted at rest under {}, {} bytes)", escape(key), kv.value.len())],
             _ if hides => vec!["(hidden)".to_owned()],
             (.., Ok(text)) => lines(text),

@@ -152,8 +152,9 @@ impl Writer {
             false => "",
         };
         let text = format!(
-            "{} is not imported: {}{advice}",
+            "{} is not {}: {}{advice}",
             printable(&kv.key),
+            if kv.planned_at.is_some() { "written" } else { "imported" },
             printable(error.message.as_bytes())
         );
         if kv.key == api::quotas::KEY && kv.planned_at.is_none() {

@@ -5,7 +5,7 @@
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
-use ::backup::{Relation, SnapshotObject};
+use ::backup::{MARK_RESOLUTION, Mark, Relation, SnapshotObject};
 use api::Revision;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
@@ -88,7 +88,13 @@ impl std::fmt::Display for Gap {
 pub struct Dates {
     revisions: Option<RangeInclusive<i64>>,
     /// Each revision up to the first of a pair was applied by the second.
-    marks: Vec<(i64, u64)>,
+    marks: Vec<(i64, Option<u64>)>,
+    has_warned: bool,
+}
+
+/// After a restart or an outage, a mark tells only that its entries are older.
+fn exact_time(mark: &Mark) -> Option<u64> {
+    mark.window.is_some_and(|window| window <= MARK_RESOLUTION).then_some(mark.time)
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
@@ -175,24 +181,26 @@ impl Archive {
     }
 
     /// When a revision was applied, if the backup has recorded that. `dates` keeps the last segment that was needed.
-    ///
-    /// # Errors
-    /// The segment cannot be read.
-    pub fn time_of(&self, revision: i64, dates: &mut Dates) -> Result<Option<u64>, Failure> {
+    pub fn time_of(&self, revision: i64, dates: &mut Dates) -> Option<u64> {
         if dates.revisions.as_ref().is_none_or(|known| !known.contains(&revision)) {
-            let Some((selection, segment, revisions)) = self.segments().filter(|it| it.2.contains(&revision)).last()
-            else {
-                return Ok(None);
-            };
-            let marks = match download::segment(&selection.target, selection.history.name, segment) {
-                // Members have merged it since the listing.
-                Err(download::Unreadable::Missing(_)) => Vec::new(),
-                segment => segment?.marks,
-            };
-            dates.marks = marks.iter().filter_map(|mark| Some((mark.revision?, mark.time))).collect();
-            dates.revisions = Some(revisions);
+            let (selection, segment, revisions) = self.segments().filter(|it| it.2.contains(&revision)).last()?;
+            (dates.revisions, dates.marks) = (Some(revisions), Vec::new());
+            match download::segment(&selection.target, selection.history.name, segment) {
+                Ok(segment) => dates
+                    .marks
+                    .extend(segment.marks.iter().filter_map(|it| Some((it.revision?, exact_time(it))))),
+                // The changes themselves may come from the cluster.
+                Err(error) if !std::mem::replace(&mut dates.has_warned, true) => {
+                    (self.logger)(
+                        Level::Warn,
+                        "some times are unknown",
+                        &[display("problem", &Failure::from(error).text)],
+                    );
+                }
+                Err(_) => {}
+            }
         }
-        Ok(dates.marks.iter().find(|(last, _)| *last >= revision).map(|(_, time)| *time))
+        dates.marks.iter().find(|(last, _)| *last >= revision)?.1
     }
 
     /// A database that has this revision, unless it is older than the backup.
@@ -207,7 +215,13 @@ impl Archive {
             ..holder.clone()
         };
         let file = TemporaryFile::new()?;
-        selection.fetch(&self.disk, &file.path, crate::log_nowhere)?;
+        let fetch = |selection: &Selection| selection.fetch(&self.disk, &file.path, crate::log_nowhere);
+        // A parent continues beyond the point at which the cluster was restored.
+        if fetch(&selection)?.index > holder.last_index() && fetch(holder)?.revision < revision {
+            return Err(Failure::new(format!(
+                "a restore has discarded revision {revision}: use etcdutl backup export"
+            )));
+        }
         Keys::open(&file.path)
     }
 
@@ -299,9 +313,8 @@ impl Walk<'_> {
                 break;
             }
             drop(opened);
-            let mut visit = |database: &OfflineApplier, mark: Option<&::backup::Mark>| {
-                self.visit_new(database, mark.map(|it| it.time))
-            };
+            let mut visit =
+                |database: &OfflineApplier, mark: Option<&Mark>| self.visit_new(database, mark.and_then(exact_time));
             index = Some(replay.run(&mut snapshot.point(), last, &mut visit)?.index);
         }
         Ok(())

@@ -43,7 +43,7 @@ pub fn backup_changes(url: &str, filter: &Changes<'_>, format: Format, logger: L
     };
     let mut rows = Vec::new();
     let period = archive.changes(query, &mut |change| {
-        rows.extend((change.time >= filter.since).then(|| Row {
+        rows.extend(change.time.is_none_or(|time| Some(time) >= filter.since).then(|| Row {
             revision: change.revision,
             time: change.time.map(format_millis),
             operation: if change.after.is_some() { "PUT" } else { "DELETE" },

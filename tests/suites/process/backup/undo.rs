@@ -1,7 +1,7 @@
 //! `etcdctl history` and `etcdctl undo`, from the cluster and from its backup.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 use world::{Rng as _, SplitMix};
@@ -205,7 +205,7 @@ async fn a_namespace_returns_from_the_backup_to_before_its_deletion_began() {
 
     let history =
         |options: &str| shell.ok(&format!("etcdctl history --kubernetes-namespace shop --since=1h {options}"));
-    assert_eq!(history("--deletions").matches("Z  delete  /registry/").count(), 5);
+    assert_eq!(history("--deletions").matches("  delete  /registry/").count(), 5);
     assert!(history("--values").contains("(encrypted at rest under aescbc:v1:old"));
     assert_eq!(
         ["--values --diff", "--values --show-secrets"].map(|it| history(it).contains("c2VjcmV0")),
@@ -228,6 +228,21 @@ async fn a_namespace_returns_from_the_backup_to_before_its_deletion_began() {
         "secrets/shop/tls",
     ];
     assert_eq!(written, order.map(|key| format!("/registry/{key}")));
+    shell.fails(undo, "the namespace exists");
+    shell.put_object(
+        "pods/shop/doomed",
+        "Pod",
+        json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+    );
+    let doomed = "/registry/pods/shop/doomed";
+    let plan = shell.ok(&format!("etcdctl del {doomed}; etcdctl undo {doomed} --to={}", shell.revision()));
+    assert!(plan.contains("it will not stay"), "{plan}");
+    shell.put_object("app/secrets/login", "Config", json!({"token": "c2VjcmV0"}));
+    assert!(
+        !shell
+            .ok("etcdctl history /registry/app/secrets/login --values")
+            .contains("c2VjcmV0")
+    );
 }
 
 #[tokio::test]
@@ -236,15 +251,23 @@ async fn an_object_returns_to_before_a_change_of_more_than_its_status_or_to_a_ti
     let member = fixture.spec.start();
     back_up(&member).await;
     let (shell, key) = (Shell(&member), "/registry/pods/shop/web");
-    for (image, ready) in [(1, false), (1, true), (2, true), (2, false), (2, true)] {
-        shell.put_object(
-            "pods/shop/web",
-            "Pod",
-            json!({"spec": {"image": image}, "status": {"ready": ready}}),
-        );
-        back_up(&member).await;
-    }
-    let changes = shell.json(&format!("etcdctl history {key}"))["changes"].take();
+    // A change has no time if the uploader was starved.
+    let changes = loop {
+        let since = shell.revision() + 1;
+        for (image, ready) in [(1, false), (1, true), (2, true), (2, false), (2, true)] {
+            shell.put_object(
+                "pods/shop/web",
+                "Pod",
+                json!({"spec": {"image": image}, "status": {"ready": ready}}),
+            );
+            back_up(&member).await;
+        }
+        let changes = shell.json(&format!("etcdctl history {key} --since={since}"))["changes"].take();
+        if changes.as_array().unwrap().iter().all(|change| change["time"].is_string()) {
+            break changes;
+        }
+        assert!(since < 30, "{changes}");
+    };
     assert_eq!(
         shell.json(&format!("etcdctl undo {key}"))["toRevision"],
         changes[2]["revision"].as_i64().unwrap() - 1
@@ -254,6 +277,55 @@ async fn an_object_returns_to_before_a_change_of_more_than_its_status_or_to_a_ti
     assert!(shell.value(key).contains(r#""image":1"#) && shell.value(key).contains("false"));
     let since = shell.json(&format!("etcdctl history {key} --since={}", changes[3]["time"]));
     assert_eq!(since["changes"][0], changes[3]);
+}
+
+#[tokio::test]
+async fn no_time_is_guessed_and_an_unreadable_segment_hides_only_times() {
+    let mut fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    assert!(member.terminate().success());
+    let flags = std::mem::take(&mut fixture.spec.extra);
+    let member = fixture.spec.start();
+    put(&member, b"unseen".to_vec()).await;
+    assert!(member.terminate().success());
+    fixture.spec.extra = flags;
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let changes = || Shell(&member).json("etcdctl history key")["changes"].take();
+    assert_eq!((&changes()[1]["revision"], &changes()[1]["time"]), (&json!(3), &Value::Null));
+    for history in fixture.histories() {
+        for segment in &history.segments {
+            fs::write(
+                fixture.dir.path().join(format!("target/{}/{}", history.name, segment.file)),
+                "corrupt",
+            )
+            .unwrap();
+        }
+    }
+    assert_eq!(changes().as_array().unwrap().len(), 3);
+}
+
+#[test]
+fn a_history_fails_if_its_member_dies() {
+    use std::io::Read as _;
+    let (member, _dir) = member_without_backup();
+    Shell(&member).ok("for n in $(seq 40); do head -c 1000000 /dev/zero | tr '\\0' x | etcdctl put big; done");
+    let mut history = Command::new(testkit::member::etcd_binary().with_file_name("etcdctl"));
+    history.args([
+        "--endpoints",
+        &member.endpoint,
+        "--command-timeout=2s",
+        "history",
+        "big",
+        "--values",
+    ]);
+    let mut history = history.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    history.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    drop(member);
+    let output = history.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(!String::from_utf8(output.stdout).unwrap().contains("This covers"));
 }
 
 /// Each change: its revision, its key, and the value unless it is a deletion.
@@ -337,12 +409,18 @@ async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_
         let identity = fixture.dir.path().join("backup.key");
         fs::write(&identity, key.to_string().expose_secret()).unwrap();
         let options = format!("--identity={}", identity.display());
+        let mut restored_to = 0;
         for life in 1..=2 {
             let member = fixture.spec.start();
             let has_snapshot = || fixture.histories().get(life - 1).is_some_and(|it| it.restorable().is_some());
             until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
             let shell = Shell(&member);
             let start = back_up(&member).await;
+            if life > 1 {
+                let undo = |to: i64| format!("etcdctl undo --prefix '' --to={to} {options}");
+                shell.ok(&undo(restored_to));
+                shell.fails(&undo(restored_to + 1), "a restore has discarded");
+            }
             for _ in 0..25 {
                 let earlier = model.0.get(rng.below(model.0.len() as u64 + 1) as usize).map_or(start, |it| it.0);
                 match rng.below(10) {
@@ -364,6 +442,7 @@ async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_
             model.check_history(&shell, 2, &options);
             shell.fails("etcdctl history --prefix m/ --since=1h", "is not read");
             assert!(member.terminate().success());
+            restored_to = kept;
             model.0.retain(|change| change.0 <= kept);
             fixture.spec.data = fixture.dir.path().join(format!("restored {life}"));
             let url = ::backup::with_identity(&fixture.url, identity.to_str().unwrap());
