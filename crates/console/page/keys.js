@@ -1,7 +1,7 @@
 // The key browser: pages of keys, the versions of one, and values on request.
 
 import { get } from "./api.js";
-import { card, empty, failed, fill, h, link, loading, number, size, table } from "./ui.js";
+import { card, clock, empty, failed, fill, h, link, loading, number, size, table } from "./ui.js";
 
 const ENDS = {
   created: "The key was created with the last version shown.",
@@ -12,6 +12,9 @@ const ENDS = {
 
 /** @type {(id: string, text: string, action: (() => void) | false) => HTMLElement} */
 const button = (id, text, action) => h("button", { id, type: "button", disabled: !action, onclick: action || null }, text);
+
+/** These lists do not refresh themselves. */
+const readAt = () => h("p", "muted", `Read at ${clock(Date.now())}`);
 
 /** @param {NonNullable<import("./api.js").Value["object"]>} object */
 const identity = ({ apiVersion, kind, name, namespace }) =>
@@ -53,7 +56,7 @@ async function showHistory(panel, key, revision) {
     const { versions, end, next } = await get("history", { key, revision });
     const rows = versions.map((version) => [version.revision, String(version.version), valueOnRequest(version)]);
     const older = end === "more" && button("older", "Older versions", () => showHistory(panel, key, next));
-    fill(body, rows.length > 0 && table([">Revision", ">Version", "Value"], rows), h("div", "pager", h("span", "", ENDS[end]), older));
+    fill(body, rows.length > 0 && table([">Revision", ">Version", "Value"], rows), h("div", "pager", h("span", "", ENDS[end]), older), readAt());
   } catch (error) {
     fill(body, failed(error));
   }
@@ -97,8 +100,8 @@ export function keys(root, prefix) {
         button("previous", "Previous", starts.length > 1 && (() => showPage(starts.slice(0, -1), skipped - skipped / (starts.length - 1)))),
         button("next", "Next", next !== null && (() => showPage([...starts, next], skipped + page.keys.length))),
       );
-      if (page.keys.length || skipped) fill(list, pager, table(["Key", ">Revision"], page.keys.map(row)));
-      else fill(list, empty("No keys", prefix ? "No key has this prefix." : "The cluster has no keys yet."));
+      if (page.keys.length || skipped) fill(list, pager, table(["Key", ">Revision"], page.keys.map(row)), readAt());
+      else fill(list, empty("No keys", prefix ? "No key has this prefix." : "The cluster has no keys yet."), readAt());
     } catch (error) {
       fill(list, failed(error));
     }

@@ -15,6 +15,7 @@ import { clock, fill, h, loading, pill } from "./ui.js";
 /** @type {[string, (root: HTMLElement, prefix: string, id: string) => import("./ui.js").View][]} */
 const VIEWS = Object.entries({ overview, latency, traffic, space, backup, keys, members, events });
 const REFRESH_MS = 3000;
+const STALE_MS = 15_000;
 
 /** @param {string} id */
 function part(id) {
@@ -61,22 +62,41 @@ function navigate() {
   update();
 }
 
+/** @param {import("./api.js").Diagnosis} diagnosis */
+const essence = ({ summary, members: all, findings }) =>
+  JSON.stringify([summary, all.map(({ id, role, state }) => [id, role, state]), findings.map(({ id, member }) => [id, member])]);
+
+/** @param {string} reason */
+function showOffline(reason) {
+  part("offline").hidden = false;
+  fill(part("health"), pill("neutral", "unknown"));
+  fill(part("offline"), reason);
+}
+
+/** A stalled tunnel fails no request. */
+function checkAge() {
+  if (cluster && part("offline").hidden && Date.now() - cluster.time > STALE_MS) {
+    showOffline(`This is the state of ${clock(cluster.time)}. etcdctl console has sent none since.`);
+  }
+}
+
 /** The first state is quick, and has no findings that need two scrapes. */
 async function refresh() {
   try {
     const state = await get("cluster", cluster ? {} : { quick: "1" });
+    // Redrawing takes away the text that the user is copying, so only news does that.
+    const redraws = getSelection()?.isCollapsed !== false || !cluster || essence(cluster.diagnosis) !== essence(state.diagnosis);
     cluster = { ...state, time: Date.now() };
     part("offline").hidden = true;
-    if (getSelection()?.isCollapsed !== false) nameCluster();
-    fill(part("updated"), `Updated ${clock(cluster.time)}`);
     const { severity } = state.diagnosis;
     if (!state.isQuick && part("health").textContent !== severity) fill(part("health"), pill(severity, severity));
-    // Redrawing would take away the text that the user is copying.
-    if (getSelection()?.isCollapsed !== false) update();
+    if (redraws) {
+      nameCluster();
+      fill(part("updated"), `Updated ${clock(cluster.time)}`);
+      update();
+    }
   } catch (error) {
-    part("offline").hidden = false;
-    fill(part("health"), pill("neutral", "unknown"));
-    fill(part("offline"), error instanceof Error ? error.message : String(error));
+    showOffline(error instanceof Error ? error.message : String(error));
   }
   // A hidden tab gets no animation frames, and so puts no load on the cluster.
   setTimeout(() => requestAnimationFrame(refresh), cluster?.isQuick && part("offline").hidden ? 0 : REFRESH_MS);
@@ -115,4 +135,5 @@ addEventListener("hashchange", navigate);
 fill(part("view"), root, placeholder);
 setTheme(prefersDark.matches);
 navigate();
+setInterval(checkAge, 1000);
 void refresh();

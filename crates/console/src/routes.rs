@@ -180,14 +180,13 @@ async fn value(client: &Client, key: Bytes, revision: i64, is_confirmed: bool) -
     let object = Object::read(&kv.value);
     let is_withheld = !is_confirmed && is_secret(&kv.key, object.as_ref());
     let shown = &kv.value[..if is_withheld { 0 } else { kv.value.len().min(MAX_VALUE_BYTES) }];
-    let is_text = std::str::from_utf8(&kv.value).is_ok_and(|text| !text.contains('\0'));
-    let text = match is_text {
-        true => String::from_utf8_lossy(shown)
-            .split('\n')
-            .map(printable)
-            .collect::<Vec<_>>()
-            .join("\n"),
-        false => escape(shown),
+    // A page cannot show other control characters.
+    let is_invisible = |character: char| character.is_control() && !matches!(character, '\t' | '\n' | '\r');
+    let is_text = std::str::from_utf8(&kv.value).is_ok_and(|text| !text.contains(is_invisible));
+    let text = if is_text {
+        String::from_utf8_lossy(shown).into_owned()
+    } else {
+        escape(shown)
     };
     Ok(json!({
         "text": text,

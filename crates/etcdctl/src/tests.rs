@@ -69,6 +69,7 @@ const EXTRA_COMMANDS: &[&str] = &[
     "etcdctl chart record-founding",
     "etcdctl console",
     "etcdctl doctor",
+    "etcdctl history",
     "etcdctl member ok-to-stop",
     "etcdctl member prune",
     "etcdctl member replace",
@@ -80,6 +81,7 @@ const EXTRA_COMMANDS: &[&str] = &[
     "etcdctl snapshot restore",
     "etcdctl snapshot status",
     "etcdctl top",
+    "etcdctl undo",
 ];
 
 #[test]
@@ -87,6 +89,7 @@ fn added_commands_keep_etcd_abbreviations() {
     for (word, path) in [("t", "etcdctl txn"), ("top", "etcdctl top")] {
         assert_eq!(ROOT.call(&[word.into()]).ok().map(|call| call.path).as_deref(), Some(path));
     }
+    assert!(ROOT.call(&["u".into(), "list".into()]).is_ok());
     assert!(ROOT.call(&["do".into(), "cancel".into()]).is_ok());
     assert!(
         ROOT.call(&["member".into(), "pr".into()])

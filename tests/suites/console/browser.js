@@ -137,7 +137,7 @@ async function membersAndEvents() {
 }
 
 async function secrets() {
-  await cluster.put("/registry/secrets/prod/tls", "k8s\0\n\f\n\x02v1\x12\x06Secret\x12\x16\n\v\n\x03tls\x1a\x04prod\x12\x07hunter2");
+  await cluster.put("/registry/secrets/prod/tls", "k8s\0\n\f\n\x02v1\x12\x06Secret\x12\x1b\n\v\n\x03tls\x1a\x04prod\x12\f\n\x01p\x12\x07hunter2");
   await page.keyboard.press("/");
   await page.getByLabel("Key prefix").fill("/registry/secrets/prod/");
   await page.keyboard.press("Enter");
@@ -149,6 +149,29 @@ async function secrets() {
   await screenshot("secret");
   await page.getByRole("button", { name: "Reveal the Secret" }).click();
   await sees("hunter2");
+}
+
+async function unalteredText() {
+  const text = "C:\temp, C:\\temp, 日本\u3000語, می\u200cشود";
+  await cluster.put("/text", text);
+  await page.getByLabel("Key prefix").fill("/text");
+  await page.getByLabel("Key prefix").press("Enter");
+  await page.getByRole("button", { name: "/text" }).click();
+  await page.locator(".history").getByText(/^Read at \d/).waitFor();
+  await page.getByRole("button", { name: "Show value" }).click();
+  assert.equal(await page.locator("pre").textContent(), text);
+}
+
+async function oldState(child) {
+  await page.keyboard.press("1");
+  await sees("The cluster survives 1 more failure");
+  child.kill("SIGSTOP");
+  await page.getByRole("alert").getByText("has sent none since").waitFor();
+  child.kill("SIGCONT");
+  await page.getByRole("alert").waitFor({ state: "hidden" });
+  await page.locator("main").getByText("etcd-1", { exact: true }).first().selectText();
+  await cluster.kill(2);
+  await sees("The cluster survives no further failure");
 }
 
 async function views() {
@@ -200,7 +223,7 @@ async function keyBrowser() {
 }
 
 async function failures(url, child) {
-  await Promise.all([cluster.kill(1), cluster.kill(2)]);
+  await cluster.kill(1);
   await page.goto("about:blank");
   await page.goto(url);
   await sees("quorum lost");
@@ -258,9 +281,11 @@ try {
   }
   await views();
   await keyBrowser();
+  await unalteredText();
   await secrets();
   await membersAndEvents();
   await otherOrigin();
+  await oldState(child);
   await failures(url, child);
   assert.deepEqual(problems, []);
   assert.deepEqual(requests.filter((other) => !other.startsWith(url)), []);

@@ -1,4 +1,4 @@
-//! Definitions of `history` and `undo`.
+//! Definitions of `history` and `undo`. They cannot be abbreviated, so `h` and `u` keep meaning `help` and `user`.
 
 use compat::cobra::{Command, Flag, Kind};
 
@@ -24,6 +24,7 @@ const SECRETS: Flag = switch("show-secrets", "show the data of Secrets");
 
 pub(super) const HISTORY: Command<Run> = Command {
     group: KEYS,
+    is_unabbreviated: true,
     long: "Lists the changes of keys, oldest first, and then the period that the list covers.
 
 It reads the cluster, and the backup for compacted revisions. Only a backup has times.
@@ -49,6 +50,7 @@ It reads the cluster, and the backup for compacted revisions. Only a backup has 
 
 pub(super) const UNDO: Command<Run> = Command {
     group: KEYS,
+    is_unabbreviated: true,
     long: "Returns keys to their values at an earlier point, while the cluster runs.
 
 It shows a plan, and writes only after a confirmation. Without a terminal, it prints the command that writes the plan.

@@ -149,7 +149,11 @@ async fn the_changes_before_a_new_key_are_listed_if_the_old_key_is_given() {
         Vec::from_iter(rows.as_array().unwrap().iter().map(|row| row["revision"].as_i64().unwrap()))
     };
     assert_eq!(listed(&[old, new]), revisions);
-    assert_eq!(listed(&[new]), revisions[2..]);
+    assert_eq!(
+        listed(&[new]),
+        revisions,
+        "the first snapshot under the new key has the uncompacted ones"
+    );
     assert!(tool("etcdutl", &["backup", "history", url, "key", new]).contains("an earlier history is not searched"));
 
     fs::write(fixture.object(&fixture.histories()[0].snapshots[0].file), "corrupt").unwrap();

@@ -92,7 +92,8 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
     for key in ["app/1", "app/2", "app/3", "app/4", "app/line\nbreak", "other"] {
         run(&["put", key, "old"]);
     }
-    run(&["put", "/registry/namespaces/shop", r#"{"status":{"phase":"Terminating"}}"#]);
+    let namespace = r#"{"apiVersion":"v1","kind":"Namespace","status":{"phase":"Terminating"}}"#;
+    run(&["put", "/registry/namespaces/shop", namespace]);
     let lease = run(&["lease", "grant", "600"]).split(' ').nth(1).unwrap().to_owned();
     run(&["put", "app/lock", "held", "--lease", &lease]);
     assert!(run(&["backup", "now"]).contains("restorable to revision 9"));
