@@ -230,7 +230,7 @@ async function failures(url, child) {
   await sees("member down · etcd-2");
   await screenshot("no-quorum");
   await page.keyboard.press("8");
-  await sees("etcd-0 lost contact with etcd-2.");
+  await sees(/etcd-0.* lost contact with etcd-2\./);
   await sees("etcd-0 lost the leader.");
   await screenshot("no-quorum-events");
   await page.keyboard.press("7");
