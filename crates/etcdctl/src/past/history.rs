@@ -63,7 +63,7 @@ impl Row {
                 None => "delete",
             },
             key: printable(&change.key),
-            manager: object(after).filter(|_| is_known).and_then(manager),
+            manager: if is_known { object(after).and_then(manager) } else { None },
             value: match flags.flag("values") {
                 true => after.or(before).map_or_else(unknown, |kv| values.lines(kv)),
                 false => Vec::new(),

@@ -13,7 +13,7 @@ use super::source::{Source, State};
 use super::writer::Write;
 use crate::exit::{ERROR, Exit};
 
-/// Whether somebody would want to take this change back, rather than an earlier one.
+/// Whether an undo without `--to` may revert this change.
 fn is_candidate(change: &Change, only_deletions: bool) -> bool {
     let [before, after] = [&change.before, &change.after].map(|kv| kv.as_ref().map(|kv| &kv.value));
     match [before, after].map(|value| Object::read(value?)) {

@@ -45,6 +45,15 @@ fn log(level: Level, message: &str, fields: &[Field<'_>]) {
     }
 }
 
+/// The cheapest read that a reader of the selection may make. Revision 0 is the latest.
+fn probe(selection: &Selection, revision: i64) -> RangeRequest {
+    RangeRequest {
+        revision,
+        count_only: true,
+        ..get(&selection.range().key)
+    }
+}
+
 /// Extends a period over revisions whose changes are unknown.
 fn skip(period: &mut Period, through: i64) {
     if through <= period.through {
@@ -64,11 +73,7 @@ fn skip(period: &mut Period, through: i64) {
 
 impl Source {
     pub(super) fn open(client: Client, flags: &Values, selection: &Selection) -> Result<Source, Exit> {
-        let first = RangeRequest {
-            count_only: true,
-            ..get(&selection.range().key)
-        };
-        let header = wait(client.range(&first))?.header.unwrap_or_default();
+        let header = wait(client.range(&probe(selection, 0)))?.header.unwrap_or_default();
         let client = client.unobserved();
         let open =
             |url: &str| Archive::open(&etcdutl::with_identities(url.as_ref(), flags), Some(header.cluster_id), log);
@@ -194,12 +199,7 @@ impl Source {
     ) -> Result<Option<i64>, Exit> {
         let (RangeRequest { key, range_end, .. }, after) = (selection.range(), *reached);
         // A watch may begin at the revision of a compaction, but then lacks what that revision has replaced.
-        let probe = RangeRequest {
-            revision: after,
-            count_only: true,
-            ..get(&key)
-        };
-        let is_compacted = match wait(self.client.range(&probe)) {
+        let is_compacted = match wait(self.client.range(&probe(selection, after))) {
             Err(error) if error.is(Error::Compacted) => true,
             result => result.map(|_| false)?,
         };
@@ -213,10 +213,7 @@ impl Source {
         loop {
             // A watch reconnects for ever, but a read fails after `--command-timeout`.
             let Ok(response) = wait(async { tokio::time::timeout(SILENCE, watch.next_through(through)).await }) else {
-                wait(self.client.range(&RangeRequest {
-                    revision: 0,
-                    ..probe.clone()
-                }))?;
+                wait(self.client.range(&probe(selection, 0)))?;
                 continue;
             };
             let Some(response) = response? else { break };
@@ -248,12 +245,7 @@ impl Source {
 
     /// The keys as they were at a revision; 0 means the latest.
     pub(super) fn state(&self, selection: &Selection, revision: i64) -> Result<State<'_>, Exit> {
-        let probe = RangeRequest {
-            revision,
-            count_only: true,
-            ..get(&selection.range().key)
-        };
-        let file = match (wait(self.client.range(&probe)), &self.archive) {
+        let file = match (wait(self.client.range(&probe(selection, revision))), &self.archive) {
             (Err(error), Ok(archive)) if error.is(Error::Compacted) => {
                 Some(archive.keys_at(revision).map_err(unreadable)?)
             }
@@ -298,15 +290,15 @@ impl State<'_> {
     ) -> Result<bool, Exit> {
         loop {
             let page = wait(self.range(range.clone()))?;
-            let next = page
-                .last()
-                .filter(|_| page.len() as i64 == range.limit)
-                .map(|last| [&last.key, &b"\0"[..]].concat());
+            let is_full = page.len() as i64 == range.limit;
+            let next = page.last().map(|last| [&last.key, &b"\0"[..]].concat());
             if page.into_iter().try_for_each(&mut *visit).is_break() {
                 return Ok(true);
             }
-            let Some(next) = next else { return Ok(false) };
-            range.key = next.into();
+            match next {
+                Some(next) if is_full => range.key = next.into(),
+                _ => return Ok(false),
+            }
         }
     }
 

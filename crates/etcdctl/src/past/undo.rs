@@ -233,7 +233,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     };
     Ok(Plan {
         steps,
-        exposed_claim: exposed_claim.filter(|_| !are_stopped),
+        exposed_claim: if are_stopped { None } else { exposed_claim },
         report,
     })
 }
@@ -297,8 +297,10 @@ impl Report {
             "Plan at revision {}: return to revision {}{time}.\n",
             self.plan_revision, self.to_revision
         );
-        for Shown { action, key, diff } in self.steps.iter().filter(|_| has_steps) {
-            text.extend([action, " ", key, "\n", &indented(diff)]);
+        if has_steps {
+            for Shown { action, key, diff } in &self.steps {
+                text.extend([action, " ", key, "\n", &indented(diff)]);
+            }
         }
         text.extend(self.warnings.iter().flat_map(|warning| ["Warning: ", warning, ".\n"]));
         text

@@ -127,10 +127,10 @@ impl Archive {
             let mut reached = history.snapshots.first().map_or((u64::MAX, 0), |it| (it.index, it.revision));
             history.segments.iter().filter_map(move |segment| {
                 let (index, revision) = reached;
-                let end = segment
-                    .summary()
-                    .filter(|_| segment.last > index && segment.first <= last)?
-                    .revision;
+                if segment.last <= index || segment.first > last {
+                    return None;
+                }
+                let end = segment.summary()?.revision;
                 reached = (segment.last, end);
                 // After a gap or a restore, the revision at the cut is not known.
                 let first = if segment.first <= index + 1 { revision + 1 } else { end };
@@ -174,10 +174,13 @@ impl Archive {
         let selection = self.catalog.select(Until::Time(time))?;
         let is_past =
             |it: &Selection| it.history.name == selection.history.name && it.last_index() >= selection.last_index();
-        let revision = selection.dated_revision.filter(|_| self.lineage.iter().any(is_past));
-        revision.ok_or_else(|| {
-            Failure::new(format!("the backup has no revision of this cluster for {}", Until::Time(time)))
-        })
+        match selection.dated_revision {
+            Some(revision) if self.lineage.iter().any(is_past) => Ok(revision),
+            _ => Err(Failure::new(format!(
+                "the backup has no revision of this cluster for {}",
+                Until::Time(time)
+            ))),
+        }
     }
 
     /// When a revision was applied, if the backup has recorded that. `dates` keeps the last segment that was needed.
