@@ -380,8 +380,8 @@ stage_guides() {
   timeout 600 tests/suites/handbook/guides "$artifacts"
 }
 
-stage console default test "the web console in Chromium" "binaries go-tools" "" "node npm chromium"
-stage_console() { timeout 300 tests/suites/console/run "$bin"; }
+stage console default test "the web console in Chromium" "binaries go-tools etcd37" "" "node npm chromium"
+stage_console() { timeout 300 tests/suites/console/run "$bin" --etcd "$go37/etcd"; }
 
 stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
 stage_handbook() {

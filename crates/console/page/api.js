@@ -1,4 +1,5 @@
-// The console's JSON. `src/routes.rs` produces it, and `proto/quorate.proto` explains the fields of a report.
+// The console's JSON. `src/routes.rs` and `crates/etcdctl/src/past/page.rs` produce it,
+// and `proto/quorate.proto` explains the fields of a report.
 
 /**
  * @typedef {"healthy" | "warning" | "critical"} Severity
@@ -27,12 +28,18 @@
  *   isRedacted: boolean, isQuick: boolean, time: number}} Cluster
  * @typedef {{name: string, keys: number, liveBytes: number, historyBytes: number, quotaPermille?: number | null}} SpaceRow
  * @typedef {{rows: SpaceRow[], other: SpaceRow}} Space
- * @typedef {{key: string, revision: string, version: number, lease: string}} Key
+ * @typedef {{key: string, revision: string, lease: string}} Key
  * @typedef {{keys: Key[], remaining: number, next: string | null}} KeyPage
- * @typedef {{versions: (Key & {readableAt: string})[], end: "created" | "compacted" | "absent" | "more", next: string}} History
- * @typedef {{text: string, bytes: number, isText: boolean, isTruncated: boolean, isWithheld: boolean,
- *   object: {apiVersion: string, kind: string, name: string, namespace: string} | null}} Value
- * @typedef {{cluster: Omit<Cluster, "time">, space: Space, keys: KeyPage, history: History, value: Value}} Routes
+ * @typedef {{form: "text" | "escaped" | "decoded" | "withheld", text: string}} Shown
+ * @typedef {{revision: string, version: number, bytes: number, shown?: Shown, stored?: Shown | null, hidesSecret?: boolean}} Value
+ * @typedef {{key: string, revision: string, time: number | null, operation: string, manager: string | null, value: Value | null,
+ *   diff: string[] | null}} Change
+ * @typedef {{revision: string, time: number | null}} Point
+ * @typedef {{changes: Change[], older: number, after: Point, through: Point, gaps: string[], lackOfBackup: string | null}} History
+ * @typedef {{name: string, readsPerSecond: number, writesPerSecond: number, errorsPerSecond: number, responseBytesPerSecond: number,
+ *   watchBytesPerSecond: number, watchers: number}} Client
+ * @typedef {{cluster: Omit<Cluster, "time">, space: Space, keys: KeyPage, history: History, deletions: History, value: Value | null,
+ *   clients: {rows: Client[], uncounted: string[]}}} Routes
  */
 
 export class Failure extends Error {
@@ -50,10 +57,11 @@ export class Failure extends Error {
  * @template {keyof Routes} R
  * @param {R} route
  * @param {Record<string, string>} parameters
+ * @param {AbortSignal | null} signal
  * @returns {Promise<Routes[R]>}
  */
-export async function get(route, parameters = {}) {
-  const response = await fetch(`api/${route}?${new URLSearchParams(parameters)}`).catch(() => {
+export async function get(route, parameters = {}, signal = null) {
+  const response = await fetch(`api/${route}?${new URLSearchParams(parameters)}`, { signal }).catch(() => {
     throw new Failure(0, "etcdctl console does not respond. If it was stopped, start it again and open its new URL.");
   });
   if (!response.ok) throw new Failure(response.status, await response.text());

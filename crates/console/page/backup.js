@@ -1,7 +1,8 @@
 // The window within which the continuous backup can restore the cluster.
 
 import { nameOf } from "./api.js";
-import { card, duration, empty, fill, h, noRecords, number, pill, prose, table, tile } from "./ui.js";
+import { state } from "./members.js";
+import { card, date, duration, empty, fill, h, noRecords, number, pill, prose, table, tile } from "./ui.js";
 
 /**
  * @typedef {import("./api.js").Cluster} Cluster
@@ -11,13 +12,12 @@ import { card, duration, empty, fill, h, noRecords, number, pill, prose, table, 
 /** The threshold of the alert EtcdBackupBehind. */
 const MAX_BEHIND_SECONDS = 60;
 
-const date = (/** @type {number} */ ms) => new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
-
 /**
  * @param {Cluster} cluster
  * @param {import("./api.js").Backup} status
+ * @param {boolean} isFailing
  */
-function restorable(cluster, status) {
+function restorable(cluster, status, isFailing) {
   const [from, to] = [status.oldestSnapshotTimeSeconds * 1000, cluster.time - status.behindSeconds * 1000];
   /** @type {(time: number, revision: number) => HTMLElement} */
   const end = (time, revision) => h("span", "", h("strong", "", date(time)), `revision ${revision}`);
@@ -35,7 +35,7 @@ function restorable(cluster, status) {
       h(
         "div",
         "body",
-        h("div", `window ${status.behindSeconds > MAX_BEHIND_SECONDS ? "warning" : "healthy"}`),
+        h("div", `window ${isFailing || status.behindSeconds > MAX_BEHIND_SECONDS ? "warning" : "healthy"}`),
         h("div", "axis", end(from, status.oldestSnapshotRevision), end(to, status.restorableRevision)),
       ),
       h("p", "body muted", ...prose("Members vouch for the part after the last snapshot. `etcdutl backup verify` checks all of it.")),
@@ -56,9 +56,13 @@ function target(cluster, copies) {
     `${number(status.behindSeconds)} s`,
     status.error || h("span", "muted", "None"),
   ]);
+  const hasReport = (/** @type {string} */ id) => cluster.reports.some((report) => report.id === id && report.uptimeMs);
+  for (const member of cluster.diagnosis.members.filter(({ id }) => !hasReport(id))) {
+    rows.push([h("strong", "", member.name), state(cluster, member), "–", "–", "It sends no report."]);
+  }
   const none = h("div", "card", empty("Nothing is known to be restorable", "No member can vouch for a restore point at this target.", "critical"));
   const members = card("Members", copies[0]?.status.target, table(["Member", "Role", ">Restorable revision", ">Behind", "Error"], rows));
-  return [...(best ? restorable(cluster, best.status) : [none]), members];
+  return [...(best ? restorable(cluster, best.status, copies.every(({ status }) => status.error)) : [none]), members];
 }
 
 /** @type {(root: HTMLElement) => import("./ui.js").View} */

@@ -1,111 +1,123 @@
-// The key browser: pages of keys, the versions of one, and values on request.
+// The key browser. Its whole state is in the page's address, so a reload, Back and a copied link keep it.
 
 import { get } from "./api.js";
-import { card, clock, empty, failed, fill, h, link, loading, number, size, table } from "./ui.js";
+import { deletions, historyCard, valueCard } from "./history.js";
+import { button, card, empty, failed, fill, h, keyName, literal, loading, number, readAt, table } from "./ui.js";
 
-const ENDS = {
-  created: "The key was created with the last version shown.",
-  compacted: "Older versions were compacted.",
-  absent: "The key has been deleted.",
-  more: "",
-};
-
-/** @type {(id: string, text: string, action: (() => void) | false) => HTMLElement} */
-const button = (id, text, action) => h("button", { id, type: "button", disabled: !action, onclick: action || null }, text);
-
-/** These lists do not refresh themselves. */
-const readAt = () => h("p", "muted", `Read at ${clock(Date.now())}`);
-
-/** @param {NonNullable<import("./api.js").Value["object"]>} object */
-const identity = ({ apiVersion, kind, name, namespace }) =>
-  h("p", "object", h("strong", "", kind), " ", h("span", "mono", name), h("span", "muted", `${namespace && ` in namespace ${namespace}`} · ${apiVersion}`));
-
-/** @param {import("./api.js").History["versions"][number]} version */
-function valueOnRequest({ key, readableAt }) {
-  const holder = h("div", "");
-  const id = `value ${readableAt}`;
-  const hide = () => fill(holder, h("button", { id, type: "button", className: "link", onclick: () => show({}) }, "Show value"));
-  /** @param {{confirmed?: string}} consent */
-  async function show(consent) {
-    const close = h("button", { id, type: "button", className: "link", onclick: hide }, "Hide");
-    try {
-      const value = await get("value", { key, revision: readableAt, ...consent });
-      const notes = [size(value.bytes), !value.isText && "binary, escaped", value.isTruncated && !value.isWithheld && "only the start is shown"];
-      const reveal = button(`reveal ${readableAt}`, "Reveal the Secret", () => show({ confirmed: "1" }));
-      const body = value.isWithheld
-        ? h("div", "confirm", h("p", "", "This is a Secret. Anyone who sees your screen will be able to read it."), reveal)
-        : value.text && h("pre", { tabIndex: 0 }, value.text);
-      fill(holder, close, h("span", "muted", ` · ${notes.filter(Boolean).join(" · ")}`), value.object && identity(value.object), body);
-    } catch (error) {
-      fill(holder, close, failed(error));
-    }
-  }
-  hide();
-  return holder;
-}
+const PAGE_KEYS = 50;
 
 /**
- * @param {HTMLElement} panel
- * @param {string} key
- * @param {string} revision "0" starts at the newest version.
+ * An element that is drawn again only if its inputs change. That also ends the requests for its old content.
+ * @param {(signal: AbortSignal) => import("./ui.js").Child} draw
  */
-async function showHistory(panel, key, revision) {
-  const body = h("div", "", loading());
-  fill(panel, card("History", h("span", "mono", key), body));
-  try {
-    const { versions, end, next } = await get("history", { key, revision });
-    const rows = versions.map((version) => [version.revision, String(version.version), valueOnRequest(version)]);
-    const older = end === "more" && button("older", "Older versions", () => showHistory(panel, key, next));
-    fill(body, rows.length > 0 && table([">Revision", ">Version", "Value"], rows), h("div", "pager", h("span", "", ENDS[end]), older), readAt());
-  } catch (error) {
-    fill(body, failed(error));
+function part(draw) {
+  const element = h("div", "");
+  let [drawn, requests] = ["", new AbortController()];
+  function close() {
+    requests.abort();
+    [drawn, requests] = ["", new AbortController()];
   }
+  /** @param {unknown[]} inputs */
+  function show(...inputs) {
+    if (JSON.stringify(inputs) === drawn) return false;
+    close();
+    drawn = JSON.stringify(inputs);
+    fill(element, draw(requests.signal));
+    return true;
+  }
+  return { element, show, close };
 }
 
-/** @type {(root: HTMLElement, prefix: string) => import("./ui.js").View} */
-export function keys(root, prefix) {
-  const list = h("div", "", loading());
-  const panel = h("div", "history", h("div", "card", empty("No key selected", "Select one to see its versions. Values load only on request.")));
-  const input = h("input", { id: "search", value: prefix, placeholder: "Prefix, such as /registry/pods/", ariaLabel: "Key prefix", spellcheck: false });
-  const form = h("form", "toolbar", input, h("button", { type: "submit" }, "List keys"));
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    if (input.value === prefix) void showPage([""], 0);
-    else location.hash = link("keys", input.value);
-  });
-  fill(root, form, h("div", "grid", card("Keys", "As one member has them, so they may be slightly stale", list), panel));
+/** @type {(root: HTMLElement, place: URLSearchParams) => import("./ui.js").View} */
+export function keys(root, place) {
+  const text = (/** @type {string} */ name) => place.get(name) ?? "";
+  /** @type {import("./history.js").Go} */
+  function go(changes) {
+    const next = new URLSearchParams(place);
+    for (const [name, values] of Object.entries(changes)) {
+      next.delete(name);
+      for (const value of values) next.append(name, value);
+    }
+    location.hash = `keys?${next}`;
+  }
 
-  /** @param {import("./api.js").Key} key */
-  function row({ key, revision, lease }) {
-    const open = h("button", { type: "button", className: "link mono" }, key);
-    open.addEventListener("click", () => {
-      for (const other of list.querySelectorAll("button")) other.ariaCurrent = String(other === open);
-      void showHistory(panel, key, "0");
-    });
-    return [h("div", "", open, lease && h("small", "", `lease ${lease}`)), revision];
+  /** @param {string} key */
+  function link(key) {
+    const properties = { className: "link mono", value: key, ariaCurrent: String(key === text("key")) };
+    return h("button", { ...properties, type: "button", onclick: () => go({ key: [key], through: [] }) }, keyName(key));
   }
 
   /**
-   * @param {string[]} starts The first key of this page and of each one before it.
-   * @param {number} skipped The number of keys on those pages.
+   * The parameters `from` are the first key of each later page that was opened.
+   * @param {import("./api.js").KeyPage} page
    */
-  async function showPage(starts, skipped) {
-    try {
-      const page = await get("keys", { prefix, from: starts.at(-1) ?? "" });
-      const { next } = page;
-      const pager = h(
-        "div",
-        "pager",
-        h("span", "", `${number(skipped + 1)}–${number(skipped + page.keys.length)} of ${number(skipped + page.remaining)}`),
-        button("previous", "Previous", starts.length > 1 && (() => showPage(starts.slice(0, -1), skipped - skipped / (starts.length - 1)))),
-        button("next", "Next", next !== null && (() => showPage([...starts, next], skipped + page.keys.length))),
-      );
-      if (page.keys.length || skipped) fill(list, pager, table(["Key", ">Revision"], page.keys.map(row)), readAt());
-      else fill(list, empty("No keys", prefix ? "No key has this prefix." : "The cluster has no keys yet."), readAt());
-    } catch (error) {
-      fill(list, failed(error));
-    }
+  function listing({ keys: found, next, remaining }) {
+    const starts = place.getAll("from");
+    const skipped = starts.length * PAGE_KEYS;
+    if (found.length + skipped === 0) return [empty("No keys", text("prefix") ? "No key has this prefix now." : "The cluster has no keys yet.")];
+    const pager = h(
+      "div",
+      "pager",
+      h("span", "", `${number(skipped + 1)}–${number(skipped + found.length)} of ${number(skipped + remaining)}`),
+      button("previous", "Previous", skipped > 0 && (() => go({ from: starts.slice(0, -1) }))),
+      button("next", "Next", next !== null && (() => go({ from: [...starts, next] }))),
+    );
+    const rows = found.map(({ key, revision, lease }) => [h("div", "", link(key), lease && h("small", "", `lease ${lease}`)), revision]);
+    return [pager, table(["Key", ">Revision"], rows)];
   }
-  void showPage([""], 0);
-  return {};
+
+  let isEmpty = false;
+  const body = h("div", "", loading());
+  const list = part((signal) => {
+    get("keys", { prefix: text("prefix"), from: place.getAll("from").at(-1) ?? "" }, signal).then(
+      (page) => {
+        isEmpty = page.keys.length === 0;
+        showDeleted();
+        return fill(body, ...listing(page), readAt());
+      },
+      (error) => signal.aborted || fill(body, failed(error)),
+    );
+    return card("Keys", "As one member has them, so they may be slightly stale", body);
+  });
+  // A search reads the whole history, so it waits for a request unless there is nothing else to show.
+  const searches = () => isEmpty || place.has("deleted");
+  const deleted = part((signal) => {
+    const offer = h("div", "body", button("deleted", "List deleted keys", () => go({ deleted: ["1"] })));
+    return card("Deleted keys", "Newest first", searches() ? deletions(text("prefix"), place, go, link, signal) : offer);
+  });
+  const showDeleted = () => deleted.show(text("prefix"), searches(), searches() && text("backup"));
+  const none = () => h("div", "card", empty("No key selected", "Select one to see its changes. Values load only on request."));
+  const value = part((signal) => (text("key") ? valueCard(text("key"), signal) : none()));
+  const history = part((signal) => text("key") && historyCard(text("key"), place, go, signal));
+  const parts = [list, deleted, value, history];
+
+  const input = h("input", { id: "search", placeholder: "Prefix, such as /registry/pods/", ariaLabel: "Key prefix", spellcheck: false });
+  const escapes = h("input", { type: "checkbox" });
+  const form = h("form", "toolbar", input, h("label", "", escapes, " Read escapes such as \\xff"), h("button", { type: "submit" }, "List keys"));
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    const prefix = escapes.checked ? input.value : input.value.replaceAll(/["\\]/g, "\\$&");
+    const hash = `#keys?${new URLSearchParams({ prefix })}`;
+    close();
+    if (location.hash === hash) navigate(place);
+    else location.hash = hash;
+  });
+  const panel = h("div", "history stack", value.element, history.element);
+  fill(root, form, h("div", "grid", h("div", "stack", list.element, deleted.element), panel));
+
+  /** @param {URLSearchParams} parameters */
+  function navigate(parameters) {
+    place = parameters;
+    if (list.show(text("prefix"), place.getAll("from"))) {
+      const plain = literal(text("prefix"));
+      [input.value, escapes.checked, isEmpty] = [plain ?? text("prefix"), plain === null, false];
+    }
+    showDeleted();
+    history.show(text("key"), place.getAll("through"), text("backup"));
+    if (value.show(text("key")) && text("key")) panel.scrollIntoView({ block: "nearest" });
+    for (const other of root.querySelectorAll("button")) if (other.value) other.ariaCurrent = String(other.value === text("key"));
+  }
+  const close = () => parts.forEach((other) => other.close());
+  navigate(place);
+  return { navigate, close };
 }

@@ -2,7 +2,7 @@
 
 import { elections, nameOf, rateAt, timeAt } from "./api.js";
 import { Chart, Throughput, zoom } from "./charts.js";
-import { RANGES, card, choice, clock, duration, empty, fill, h, noRecords, number, size, table } from "./ui.js";
+import { RANGES, card, choice, chosen, clock, duration, empty, fill, h, noRecords, number, size, table } from "./ui.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 
@@ -26,8 +26,8 @@ const SLOWEST = 15;
 const STATISTICS = [["Median", "p50Us"], ["p99", "p99Us"], ["Maximum", "maxUs"]];
 
 /** @type {Statistic} */
-let statistic = "p99Us";
-let rangeMs = 900_000;
+let statistic = chosen("Statistic", STATISTICS, "p99Us");
+let rangeMs = chosen("Period", RANGES, 900_000);
 
 /** @param {Cluster} cluster */
 function electionList(cluster) {

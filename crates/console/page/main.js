@@ -12,7 +12,7 @@ import { space } from "./space.js";
 import { traffic } from "./traffic.js";
 import { clock, fill, h, loading, pill } from "./ui.js";
 
-/** @type {[string, (root: HTMLElement, prefix: string, id: string) => import("./ui.js").View][]} */
+/** @type {[string, (root: HTMLElement, parameters: URLSearchParams) => import("./ui.js").View][]} */
 const VIEWS = Object.entries({ overview, latency, traffic, space, backup, keys, members, events });
 const REFRESH_MS = 3000;
 const STALE_MS = 15_000;
@@ -30,6 +30,7 @@ const title = (/** @type {string} */ name) => name.charAt(0).toUpperCase() + nam
 let cluster;
 /** @type {import("./ui.js").View} */
 let view = {};
+let viewName = "";
 const root = h("div", "stack");
 const placeholder = h("div", "card", loading());
 
@@ -48,6 +49,9 @@ function nameCluster() {
 function navigate() {
   const [wanted, query] = location.hash.slice(1).split("?");
   const [name, open] = VIEWS.find(([known]) => known === wanted) ?? ["overview", overview];
+  const parameters = new URLSearchParams(query);
+  if (name === viewName && view.navigate) return view.navigate(parameters);
+  viewName = name;
   const links = VIEWS.map(([other], n) => {
     const properties = { id: `to ${other}`, href: `#${other}`, ariaCurrent: other === name ? "page" : null, ariaKeyShortcuts: String(n + 1) };
     return h("a", properties, title(other), h("kbd", { ariaHidden: "true" }, String(n + 1)));
@@ -56,8 +60,7 @@ function navigate() {
   fill(part("title"), title(name));
   view.close?.();
   zoom();
-  const parameters = new URLSearchParams(query);
-  view = open(root, parameters.get("prefix") ?? "", parameters.get("id") ?? "");
+  view = open(root, parameters);
   nameCluster();
   update();
 }
@@ -108,7 +111,11 @@ function setTheme(isDark) {
   update();
 }
 
-const switchTheme = () => setTheme(document.documentElement.dataset["theme"] !== "dark");
+function switchTheme() {
+  const isDark = document.documentElement.dataset["theme"] !== "dark";
+  sessionStorage.setItem("Dark", String(isDark));
+  setTheme(isDark);
+}
 
 /** @param {KeyboardEvent} event */
 function shortcut(event) {
@@ -133,7 +140,7 @@ part("unzoom").addEventListener("click", () => zoom());
 addEventListener("keydown", shortcut);
 addEventListener("hashchange", navigate);
 fill(part("view"), root, placeholder);
-setTheme(prefersDark.matches);
+setTheme((sessionStorage.getItem("Dark") ?? String(prefersDark.matches)) === "true");
 navigate();
 setInterval(checkAge, 1000);
 void refresh();

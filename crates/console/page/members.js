@@ -22,8 +22,9 @@ const uptime = (/** @type {number} */ seconds) => duration(Math.max(seconds, 1) 
 /** @param {Member} member */
 export const memberLink = ({ id, name }) => h("a", { id: `member ${id}`, className: "name", href: `#members?${new URLSearchParams({ id })}` }, name);
 
-/** @param {Member} member */
-export const role = (member) => pill(member.role === "leader" ? "accent" : "neutral", member.role);
+/** Only a member that is up follows anyone. @param {Member} member */
+export const role = (member) =>
+  pill(member.role === "leader" ? "accent" : "neutral", member.role === "follower" && !member.state.startsWith("up") ? "voter" : member.role);
 
 /** @param {Member} member */
 export const version = (member) => (member.quorateVersion ? `Quorate ${member.quorateVersion}` : member.version || "–");
@@ -159,8 +160,9 @@ function page(root, id) {
   };
 }
 
-/** @type {(root: HTMLElement, prefix: string, id: string) => import("./ui.js").View} */
-export function members(root, _, id) {
+/** @type {(root: HTMLElement, parameters: URLSearchParams) => import("./ui.js").View} */
+export function members(root, parameters) {
+  const id = parameters.get("id");
   if (id) return page(root, id);
   const none = h("div", "card", empty("No member responds", "The overview lists the errors.", "critical"));
   return { update: (cluster) => fill(root, ...(cluster.details.length ? [resources(cluster), links(cluster), certificates(cluster)] : [none])) };

@@ -1,7 +1,7 @@
 // Live and history bytes by prefix.
 
 import { get } from "./api.js";
-import { bar, card, empty, failed, fill, h, link, loading, number, size, table, tile } from "./ui.js";
+import { bar, card, empty, failed, fill, h, keyName, loading, number, prefixLink, size, table, tile } from "./ui.js";
 
 /** @typedef {import("./api.js").SpaceRow} SpaceRow */
 
@@ -33,10 +33,7 @@ function content(sizes, prefix) {
   const largest = Math.max(...[...sizes.rows, rest].map(stored));
   /** @type {(row: SpaceRow, name: HTMLElement) => import("./ui.js").Child[]} */
   const cells = (row, name) => [name, bar([row.liveBytes / largest, row.historyBytes / largest]), number(row.keys), size(row.liveBytes), size(row.historyBytes), quota(row)];
-  const rows = sizes.rows.slice(0, ROWS).map((row) => {
-    const href = link(prefix || !row.name ? "keys" : "space", row.name);
-    return cells(row, h("a", { className: "mono", id: `prefix ${row.name}`, href }, row.name || "(no prefix)"));
-  });
+  const rows = sizes.rows.slice(0, ROWS).map((row) => cells(row, prefixLink(prefix ? "keys" : "space", row.name)));
   if (stored(rest) > 0) rows.push(cells(rest, h("span", "muted", "Other prefixes")));
   const legend = h("span", "", h("i", "swatch"), "Live\u2003", h("i", "swatch second"), "History");
   return [
@@ -51,10 +48,11 @@ function content(sizes, prefix) {
   ];
 }
 
-/** @type {(root: HTMLElement, prefix: string) => import("./ui.js").View} */
-export function space(root, prefix) {
+/** @type {(root: HTMLElement, parameters: URLSearchParams) => import("./ui.js").View} */
+export function space(root, parameters) {
+  const prefix = parameters.get("prefix") ?? "";
   const body = h("div", "stack", h("div", "card", loading()));
-  const path = prefix && h("div", "toolbar", h("a", { href: "#space" }, "All prefixes"), h("span", "muted", "›"), h("span", "mono", prefix));
+  const path = prefix && h("div", "toolbar", h("a", { href: "#space" }, "All prefixes"), h("span", "muted", "›"), keyName(prefix));
   fill(root, path, body);
   return {
     update() {

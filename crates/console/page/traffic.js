@@ -1,14 +1,18 @@
-// A heat map of requests by prefix over time.
+// A heat map of requests by prefix over time, and the clients that send them.
 
-import { recordedMs } from "./api.js";
-import { RANGES, card, choice, clock, empty, fill, h, link, noRecords, number } from "./ui.js";
+import { get, rateAt, recordedMs } from "./api.js";
+import { RANGES, card, choice, chosen, clock, empty, failed, fill, h, keyName, loading, noRecords, number, prefixLink, size, table } from "./ui.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 
 const COLUMNS = 60;
 const ROWS = 24;
 
-let rangeMs = 900_000;
+/** @type {[string, string][]} */
+const GROUPINGS = [["Address", "address"], ["User", "user"]];
+
+let rangeMs = chosen("Traffic period", RANGES, 900_000);
+let grouping = chosen("Group clients by", GROUPINGS, "address");
 
 /**
  * Each prefix's requests per second in each column, oldest first. An interval is spread over the columns that it overlaps.
@@ -28,8 +32,9 @@ function rates(cluster, stepMs) {
       }
     }
   }
-  const all = [...rows].map(([name, row]) => ({ name, row: row.toReversed(), mean: row.reduce((sum, rate) => sum + rate) / COLUMNS }));
-  return all.toSorted((a, b) => b.mean - a.mean).slice(0, ROWS);
+  const now = (/** @type {string} */ name) => rateAt(cluster, 0, ({ prefixes }) => prefixes.find((other) => other.name === name)?.requests ?? 0) ?? 0;
+  const all = [...rows].map(([name, row]) => ({ name, row: row.toReversed(), now: now(name), mean: row.reduce((sum, rate) => sum + rate) / COLUMNS }));
+  return all.toSorted((a, b) => b.now - a.now || b.mean - a.mean).slice(0, ROWS);
 }
 
 /** @param {Cluster} cluster */
@@ -51,25 +56,59 @@ function heatMap(cluster) {
     element.style.setProperty("--level", `${100 * Math.sqrt(rate / peak)}%`);
     return element;
   };
-  const lines = rows.flatMap(({ name, row, mean }) => [
-    h("a", { className: "mono", id: `prefix ${name}`, href: link("space", name), title: name }, name || "(no prefix)"),
+  const lines = rows.flatMap(({ name, row, now }) => [
+    Object.assign(prefixLink("traffic", name), { title: name }),
     h("div", { className: "cells", role: "img", ariaLabel: `At most ${number(Math.max(...row))} per second` }, ...row.map(cell)),
-    h("span", "rate", number(mean)),
+    h("span", "rate", number(now)),
   ]);
-  const head = [h("span", "muted", "Prefix"), h("span", "muted", `Strongest color: ${number(peak)} per second`), h("span", "muted rate", "Mean")];
+  const head = [h("span", "muted", "Prefix"), h("span", "muted", `Strongest color: ${number(peak)} per second`), h("span", "muted rate", "Now")];
   const axis = h("div", "axis", ...[0, 0.25, 0.5, 0.75, 1].map((share) => h("span", "", time(share))));
   return h("div", "body scroll", h("div", "heat", ...head, ...lines, axis));
 }
 
-/** @type {(root: HTMLElement) => import("./ui.js").View} */
-export function traffic(root) {
+/** @param {import("./api.js").Routes["clients"]} sample */
+function clientList({ rows, uncounted }) {
+  const cells = rows.map((row) => [
+    h("span", "mono", row.name),
+    ...[row.readsPerSecond, row.writesPerSecond, row.errorsPerSecond].map(number),
+    size(row.responseBytesPerSecond + row.watchBytesPerSecond),
+    number(row.watchers),
+  ]);
+  return [
+    rows.length ? table(["Client", ">Reads", ">Writes", ">Errors", ">Sent to it", ">Watchers"], cells) : empty("No clients", "None is active now."),
+    ...uncounted.map((reason) => h("p", "body muted", `Not counted: ${reason}`)),
+  ];
+}
+
+/** @type {(root: HTMLElement, parameters: URLSearchParams) => import("./ui.js").View} */
+export function traffic(root, parameters) {
   /** @type {Cluster | undefined} */
   let shown;
-  const map = h("div", "");
-  const period = choice("Period", RANGES, rangeMs, (value) => {
+  const [prefix, map, clients] = [parameters.get("prefix") ?? "", h("div", ""), h("div", "", loading())];
+  const period = choice("Traffic period", RANGES, rangeMs, (value) => {
     rangeMs = value;
     if (shown) fill(map, heatMap(shown));
   });
-  fill(root, h("div", "toolbar", period), card("Requests by prefix", "Reads and writes per second, all members", map));
-  return { update: (cluster) => fill(map, heatMap((shown = cluster))) };
+  function sample() {
+    const by = grouping;
+    get("clients", { by, prefix }).then(
+      (found) => by === grouping && fill(clients, ...clientList(found)),
+      (error) => fill(clients, failed(error)),
+    );
+  }
+  const groups = choice("Group clients by", GROUPINGS, grouping, (value) => {
+    grouping = value;
+    fill(clients, loading());
+    sample();
+  });
+  const scope = prefix && h("span", "", keyName(prefix), " · ", h("a", { href: "#traffic" }, "All prefixes"));
+  const clientCard = card("Clients", "Per second, in the last two seconds", h("div", "body toolbar", groups, scope), clients);
+  fill(root, h("div", "toolbar", period), card("Requests by prefix", "Per second, all members. Select a prefix to see its clients.", map), clientCard);
+  if (prefix) clientCard.scrollIntoView({ block: "nearest" });
+  return {
+    update(cluster) {
+      fill(map, heatMap((shown = cluster)));
+      sample();
+    },
+  };
 }

@@ -5,7 +5,7 @@ import { Failure } from "./api.js";
 /**
  * @typedef {Node | string | null | false | undefined} Child
  * @typedef {import("./api.js").Cluster} Cluster
- * @typedef {{update?: (cluster: Cluster) => void, close?: () => void}} View
+ * @typedef {{update?: (cluster: Cluster) => void, navigate?: (parameters: URLSearchParams) => void, close?: () => void}} View
  */
 
 /** @type {(children: Child[]) => (Node | string)[]} */
@@ -25,13 +25,15 @@ export function h(tag, properties, ...children) {
 }
 
 /**
- * Replaces an element's content. The keyboard focus returns to the element with the same ID.
+ * Replaces an element's content. The keyboard focus returns to the element with the same ID, and tables stay scrolled.
  * @param {HTMLElement} parent
  * @param {Child[]} children
  */
 export function fill(parent, ...children) {
   const focused = document.activeElement?.id;
+  const offsets = [...parent.querySelectorAll(".scroll")].map((element) => element.scrollLeft);
   parent.replaceChildren(...present(children));
+  if (offsets.some(Boolean)) parent.querySelectorAll(".scroll").forEach((element, n) => (element.scrollLeft = offsets[n] ?? 0));
   if (focused && document.activeElement?.id !== focused) document.getElementById(focused)?.focus({ preventScroll: true });
 }
 
@@ -92,6 +94,15 @@ export function bar(shares, tone = "") {
 }
 
 /**
+ * The option that is chosen under a label. It outlasts a reload.
+ * @template T
+ * @param {string} label
+ * @param {[string, T][]} options
+ * @param {T} initial
+ */
+export const chosen = (label, options, initial) => options.find(([text]) => text === sessionStorage.getItem(label))?.[1] ?? initial;
+
+/**
  * A group of buttons, of which one is pressed.
  * @template T
  * @param {string} label
@@ -101,15 +112,35 @@ export function bar(shares, tone = "") {
  */
 export function choice(label, options, initial, choose) {
   const buttons = options.map(([text, value]) => {
-    const button = h("button", { type: "button", ariaPressed: String(value === initial) }, text);
-    button.addEventListener("click", () => {
-      for (const other of buttons) other.ariaPressed = String(other === button);
+    const element = h("button", { type: "button", ariaPressed: String(value === initial) }, text);
+    element.addEventListener("click", () => {
+      for (const other of buttons) other.ariaPressed = String(other === element);
+      sessionStorage.setItem(label, text);
       choose(value);
     });
-    return button;
+    return element;
   });
   return h("div", { className: "choice", role: "group", ariaLabel: label }, ...buttons);
 }
+
+/** @type {(id: string, text: string, action: (() => void) | false) => HTMLElement} */
+export const button = (id, text, action) => h("button", { id, type: "button", disabled: !action, onclick: action || null }, text);
+
+/** For what does not refresh itself. */
+export const readAt = () => h("p", "body muted", `Read at ${clock(Date.now())}`);
+
+/** Keys arrive as Go string literals. Returns the key itself, unless that cannot be shown. @param {string} key */
+export const literal = (key) => (key.replaceAll(/\\["\\]/g, "").includes("\\") ? null : key.replaceAll(/\\(.)/g, "$1"));
+
+/** @type {(key: string) => HTMLElement} */
+export const keyName = (key) => h("span", "mono", literal(key) ?? key, literal(key) === null && h("span", "muted", " (escaped)"));
+
+/**
+ * Keys without a prefix are not a range that a view could show.
+ * @type {(view: string, prefix: string) => HTMLElement}
+ */
+export const prefixLink = (view, prefix) =>
+  prefix ? h("a", { className: "mono", id: `prefix ${prefix}`, href: link(view, prefix) }, keyName(prefix)) : h("span", "mono muted", "(no prefix)");
 
 /** @type {[string, number][]} */
 export const RANGES = [["5 min", 300_000], ["15 min", 900_000], ["1 hour", 3_600_000]];
@@ -141,3 +172,6 @@ export function duration(ms) {
 
 /** @type {(time: number) => string} */
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
+
+/** @type {(time: number) => string} */
+export const date = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });

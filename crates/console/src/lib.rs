@@ -5,8 +5,7 @@
 //! - Every request needs the token and a loopback `Host`, so neither another local user nor a web page can read through it.
 //! - Only GET is served, and no route calls a method that writes.
 //! - The page loads nothing from elsewhere, and its policy forbids inline scripts and HTML from strings.
-//! - A value leaves the cluster only when it is asked for, and a Kubernetes Secret reaches the page only after a
-//!   confirmation.
+//! - A value reaches the page only when it is asked for, and a Kubernetes Secret's data only after a confirmation.
 
 mod history;
 mod routes;
@@ -14,4 +13,4 @@ mod server;
 mod source;
 
 pub use server::serve;
-pub use source::Source;
+pub use source::{Detail, Lookup, Source, Subject};

@@ -3,23 +3,20 @@
 use std::cell::RefCell;
 use std::time::Instant;
 
-use api::pb::etcdserverpb::{RangeRequest, RangeResponse};
+use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
 use api::pb::quorate::SpaceRequest;
-use api::{Code, Error, Status};
+use api::{Code, Status};
 use bytes::Bytes;
 use client::Client;
 use compat::strconv::{escape, parse_escaped, printable};
 use http::StatusCode;
-use kubernetes::{Object, is_secret};
 use serde_json::{Value, json};
 
-use crate::Source;
 use crate::history::History;
+use crate::{Detail, Lookup, Source, Subject};
 
 const PAGE_KEYS: i64 = 50;
-const PAGE_VERSIONS: usize = 20;
-const MAX_VALUE_BYTES: usize = 256 << 10;
 
 type Failure = (StatusCode, String);
 
@@ -45,12 +42,21 @@ pub(crate) async fn get(
             .unwrap_or_default()
     };
     let key = |name: &str| Bytes::from(parse_escaped(&text(name)));
-    let revision = text("revision").parse().unwrap_or(0);
-    let client = async || {
-        source
-            .client()
-            .await
-            .map_err(|reason| (StatusCode::BAD_GATEWAY, printable(&reason)))
+    let unavailable = |reason: String| (StatusCode::BAD_GATEWAY, printable(&reason));
+    let client = async || source.client().await.map_err(unavailable);
+    let look_up = async |subject| {
+        let lookup = Lookup {
+            subject,
+            key: key("key"),
+            detail: match &*text("show") {
+                "values" => Detail::Values,
+                "secrets" => Detail::Secrets,
+                _ => Detail::Size,
+            },
+            through: text("through").parse().ok(),
+            uses_backup: !text("backup").is_empty(),
+        };
+        source.look_up(lookup).await.map_err(unavailable)
     };
     match path {
         "api/cluster" => Ok(cluster(source, reports, !text("quick").is_empty()).await),
@@ -62,8 +68,10 @@ pub(crate) async fn get(
                 .map_err(failed)?
         )),
         "api/keys" => keys(&client().await?, key("prefix"), key("from")).await.map_err(failed),
-        "api/history" => history(&client().await?, key("key"), revision).await.map_err(failed),
-        "api/value" => value(&client().await?, key("key"), revision, !text("confirmed").is_empty()).await,
+        "api/value" => look_up(Subject::Value).await,
+        "api/history" => look_up(Subject::Changes).await,
+        "api/deletions" => look_up(Subject::Deletions).await,
+        "api/clients" => source.clients(text("by") == "user", key("prefix")).await.map_err(unavailable),
         _ => Err((StatusCode::NOT_FOUND, "404 page not found\n".to_owned())),
     }
 }
@@ -93,20 +101,10 @@ async fn cluster(source: &impl Source, history: &RefCell<History>, is_quick: boo
     })
 }
 
-/// Serializable, so that it needs no quorum.
-async fn read(client: &Client, request: RangeRequest) -> Result<RangeResponse, Status> {
-    client
-        .range(&RangeRequest {
-            serializable: true,
-            ..request
-        })
-        .await
-}
-
 /// Revisions are text: after a restore with a bump, they can exceed JavaScript's integers.
 fn describe(kv: &KeyValue) -> Value {
     let lease = if kv.lease == 0 { String::new() } else { format!("{:x}", kv.lease) };
-    json!({ "key": escape(&kv.key), "revision": kv.mod_revision.to_string(), "version": kv.version, "lease": lease })
+    json!({ "key": escape(&kv.key), "revision": kv.mod_revision.to_string(), "lease": lease })
 }
 
 async fn keys(client: &Client, prefix: Bytes, from: Bytes) -> Result<Value, Status> {
@@ -115,93 +113,15 @@ async fn keys(client: &Client, prefix: Bytes, from: Bytes) -> Result<Value, Stat
         key: from.max(prefix).max(Bytes::from_static(b"\0")),
         limit: PAGE_KEYS + 1,
         keys_only: true,
+        // It then needs no quorum.
+        serializable: true,
         ..RangeRequest::default()
     };
-    let found = read(client, request).await?;
+    let found = client.range(&request).await?;
     let (page, rest) = found.kvs.split_at(found.kvs.len().min(PAGE_KEYS as usize));
     Ok(
         json!({ "keys": page.iter().map(describe).collect::<Vec<_>>(), "remaining": found.count, "next": rest.first().map(|kv| escape(&kv.key)) }),
     )
-}
-
-/// The versions of a key from a revision back, and why the list ends.
-async fn history(client: &Client, key: Bytes, mut revision: i64) -> Result<Value, Status> {
-    let mut versions = Vec::new();
-    let end = loop {
-        let request = RangeRequest {
-            key: key.clone(),
-            revision,
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        let found = match read(client, request).await {
-            Err(error) if error.is(Error::Compacted) => break "compacted",
-            found => found?,
-        };
-        let Some(kv) = found.kvs.first() else { break "absent" };
-        // A compaction keeps the version that was current then, but not under its own revision.
-        let readable_at = if revision == 0 {
-            found.header.unwrap_or_default().revision
-        } else {
-            revision
-        };
-        let mut version = describe(kv);
-        version["readableAt"] = readable_at.to_string().into();
-        versions.push(version);
-        revision = kv.mod_revision - 1;
-        if kv.version == 1 {
-            break "created";
-        } else if versions.len() == PAGE_VERSIONS {
-            break "more";
-        }
-    };
-    Ok(json!({ "versions": versions, "end": end, "next": revision.to_string() }))
-}
-
-async fn value(client: &Client, key: Bytes, revision: i64, is_confirmed: bool) -> Result<Value, Failure> {
-    let at = |revision| RangeRequest {
-        key: key.clone(),
-        revision,
-        ..RangeRequest::default()
-    };
-    let mut found = match read(client, at(revision)).await {
-        // A version that is still current outlives the compaction of the revision at which it was listed.
-        Err(error) if error.is(api::Error::Compacted) => {
-            let current = read(client, at(0)).await.map_err(failed)?;
-            let is_same = current.kvs.iter().any(|kv| kv.mod_revision <= revision);
-            is_same.then_some(current).ok_or_else(|| failed(error))?
-        }
-        other => other.map_err(failed)?,
-    };
-    let kv = found
-        .kvs
-        .pop()
-        .ok_or_else(|| (StatusCode::NOT_FOUND, "This version does not exist.".to_owned()))?;
-    let object = Object::read(&kv.value);
-    let is_withheld = !is_confirmed && is_secret(&kv.key, object.as_ref());
-    let shown = &kv.value[..if is_withheld { 0 } else { kv.value.len().min(MAX_VALUE_BYTES) }];
-    // A page cannot show other control characters.
-    let is_invisible = |character: char| character.is_control() && !matches!(character, '\t' | '\n' | '\r');
-    let is_text = std::str::from_utf8(&kv.value).is_ok_and(|text| !text.contains(is_invisible));
-    let text = if is_text {
-        String::from_utf8_lossy(shown).into_owned()
-    } else {
-        escape(shown)
-    };
-    Ok(json!({
-        "text": text,
-        "bytes": kv.value.len(),
-        "isText": is_text,
-        "isTruncated": shown.len() < kv.value.len(),
-        "isWithheld": is_withheld,
-        "object": object.as_ref().map(identity),
-    }))
-}
-
-fn identity(object: &Object) -> Value {
-    let [version, kind, name, namespace] = ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"]
-        .map(|pointer| printable(object.text(pointer)));
-    json!({ "apiVersion": version, "kind": kind, "name": name, "namespace": namespace })
 }
 
 #[cfg(test)]
@@ -232,6 +152,14 @@ mod tests {
         }
 
         async fn client(&self) -> Result<Client, String> {
+            Err("no member runs".to_owned())
+        }
+
+        async fn look_up(&self, _: Lookup) -> Result<Value, String> {
+            Err("no member runs".to_owned())
+        }
+
+        async fn clients(&self, _: bool, _: Bytes) -> Result<Value, String> {
             Err("no member runs".to_owned())
         }
     }

@@ -39,6 +39,7 @@ const ASSETS: &[(&str, &str, &str)] = assets! {
     "space.js": SCRIPT,
     "backup.js": SCRIPT,
     "keys.js": SCRIPT,
+    "history.js": SCRIPT,
     "members.js": SCRIPT,
     "events.js": SCRIPT,
     "vendor/uPlot.iife.min.js": SCRIPT,

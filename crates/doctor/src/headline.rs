@@ -74,7 +74,9 @@ impl<'d, 'e> Headline<'d, 'e> {
         let total = count(self.cluster.voters().count() as u64, "voter");
         let voters = format!("{} of {total} working", self.working().count());
         if self.has("quorum-lost") {
-            return format!("The cluster has no quorum ({voters}), and cannot commit writes.");
+            // Without a quorum, no voter works.
+            let up = self.cluster.voters().filter(|member| member.is_up()).count();
+            return format!("The cluster has no quorum ({up} of {total} up), and cannot commit writes.");
         }
         let margin = match self.failures_tolerated() {
             _ if self.cluster.evidence.members.is_empty() => " The number of voters is unknown.".to_owned(),

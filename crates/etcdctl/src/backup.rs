@@ -168,6 +168,7 @@ async fn now(mut context: Context) -> Result<(), Exit> {
     let mut rows = fetch_statuses(&context, &session).await?;
     rows.sort_by_key(|row| (row.target.clone(), !row.error.is_empty(), !row.is_uploader));
     rows.dedup_by_key(|row| row.target.clone());
+    let _ticker = etcdutl::Ticker::new("uploading a snapshot");
     for row in &mut rows {
         let client = context.without_default_timeout(session.client_for(&row.endpoint)?.unobserved());
         let failed = |error| {

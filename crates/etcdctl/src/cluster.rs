@@ -6,12 +6,15 @@ use api::Status;
 use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use api::pb::etcdserverpb::*;
 use client::Client;
-use compat::strconv::parse_uint;
+use compat::strconv::{parse_uint, quote};
 use compat::url;
 
 use crate::exit::{ERROR, Exit};
 use crate::print::{self, Format, member_id};
+use crate::settings::Session;
 use crate::{Context, Run, kv};
+
+const NO_ID: &str = "member ID is not provided";
 
 pub(crate) const MEMBER_LIST: Run = |context| Box::pin(member_list(context));
 
@@ -32,10 +35,36 @@ pub(crate) fn peer_urls(context: &Context) -> Result<Vec<String>, Exit> {
     Ok(text.split(',').map(str::to_owned).collect())
 }
 
-fn id(context: &Context) -> Result<u64, Exit> {
-    context.expect(1, "member ID is not provided")?;
-    parse_uint(&context.text(0)?, 16, 64)
-        .map_err(|error| Exit::arguments(format!("bad member ID arg ({error}), expecting ID in Hex")))
+/// The member with this ID, or else with this name.
+pub(crate) fn find_member<'m>(members: &'m [Member], text: &str) -> Result<Option<&'m Member>, Exit> {
+    let with_id = members
+        .iter()
+        .find(|member| parse_uint(text, 16, 64).is_ok_and(|id| id == member.id));
+    // A member that has never started has an empty name.
+    let named = Vec::from_iter(members.iter().filter(|member| !text.is_empty() && member.name == text));
+    if with_id.is_none() && named.len() > 1 {
+        return Err(Exit::arguments(format!("several members are called {}: give the ID", quote(text))));
+    }
+    Ok(with_id.or(named.first().copied()))
+}
+
+/// The ID of the member that the argument names. `bad` words the error for a text that is neither a name nor an ID.
+async fn resolve(session: &Session, text: &str, bad: fn(String) -> String) -> Result<u64, Exit> {
+    let parsed = parse_uint(text, 16, 64).map_err(|error| Exit::arguments(bad(error.to_string())));
+    // A name such as `e1` is hexadecimal too, but shorter than nearly every ID.
+    if parsed.is_ok() && text.len() > 12 {
+        return parsed;
+    }
+    match session.timed_client().unobserved().member_list(&MemberListRequest::default()).await {
+        Ok(list) => find_member(&list.members, text)?.map_or(parsed, |member| Ok(member.id)),
+        Err(error) => parsed.map_err(|_| error.into()),
+    }
+}
+
+async fn connect_with_id(context: &mut Context) -> Result<(Session, u64), Exit> {
+    let (text, session) = (context.text(0)?, context.connect().await?);
+    let id = resolve(&session, &text, |error| format!("bad member ID arg ({error}), expecting ID in Hex")).await?;
+    Ok((session, id))
 }
 
 pub(crate) const MEMBER_ADD: Run = |context| Box::pin(member_add(context));
@@ -79,30 +108,31 @@ async fn member_add(mut context: Context) -> Result<(), Exit> {
     if session.printer().format != Format::Simple {
         return Ok(());
     }
-    print::out(startup_settings(&new, &name, &response.members).as_bytes());
+    print::out((assignments(&startup_settings(&new, &name, &response.members)) + "\n").as_bytes());
     Ok(())
 }
 
 /// The environment variables with which to start the new member under this name.
-pub(crate) fn startup_settings(new: &Member, name: &str, members: &[Member]) -> String {
+pub(crate) fn startup_settings(new: &Member, name: &str, members: &[Member]) -> [(&'static str, String); 4] {
     let urls = members.iter().flat_map(|member| {
         let name = if member.id == new.id { name } else { &*member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
-    format!(
-        "\nETCD_NAME=\"{name}\"\nETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        urls.collect::<Vec<_>>().join(","),
-        new.peer_ur_ls.join(",")
-    )
+    [
+        ("ETCD_NAME", name.to_owned()),
+        ("ETCD_INITIAL_CLUSTER", urls.collect::<Vec<_>>().join(",")),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", new.peer_ur_ls.join(",")),
+        ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
+    ]
+}
+
+/// Each line begins with a newline.
+pub(crate) fn assignments(settings: &[(&str, String)]) -> String {
+    String::from_iter(settings.iter().map(|(name, value)| format!("\n{name}=\"{value}\"")))
 }
 
 /// Prints a line such as `Member ID removed from cluster ID`.
-fn print_member_change(
-    session: &crate::settings::Session,
-    response: &impl print::Printable,
-    id: u64,
-    verb: &str,
-) -> Result<(), Exit> {
+fn print_member_change(session: &Session, response: &impl print::Printable, id: u64, verb: &str) -> Result<(), Exit> {
     let cluster = response.header().map_or(0, |header| header.cluster_id);
     session.printer().response(response, |out| {
         out.extend_from_slice(format!("Member {id:>16x} {verb} cluster {cluster:>16x}\n").as_bytes());
@@ -112,8 +142,8 @@ fn print_member_change(
 pub(crate) const MEMBER_REMOVE: Run = |context| Box::pin(member_remove(context));
 
 async fn member_remove(mut context: Context) -> Result<(), Exit> {
-    let id = id(&context)?;
-    let session = context.connect().await?;
+    context.expect(1, NO_ID)?;
+    let (session, id) = connect_with_id(&mut context).await?;
     let response = session.timed_client().member_remove(&MemberRemoveRequest { id }).await?;
     print_member_change(&session, &response, id, "removed from")
 }
@@ -121,12 +151,10 @@ async fn member_remove(mut context: Context) -> Result<(), Exit> {
 pub(crate) const MEMBER_UPDATE: Run = |context| Box::pin(member_update(context));
 
 async fn member_update(mut context: Context) -> Result<(), Exit> {
-    let id = id(&context)?;
-    let request = MemberUpdateRequest {
-        id,
-        peer_ur_ls: peer_urls(&context)?,
-    };
-    let session = context.connect().await?;
+    context.expect(1, NO_ID)?;
+    let peer_ur_ls = peer_urls(&context)?;
+    let (session, id) = connect_with_id(&mut context).await?;
+    let request = MemberUpdateRequest { id, peer_ur_ls };
     let response = session.timed_client().member_update(&request).await?;
     print_member_change(&session, &response, id, "updated in")
 }
@@ -134,8 +162,8 @@ async fn member_update(mut context: Context) -> Result<(), Exit> {
 pub(crate) const MEMBER_PROMOTE: Run = |context| Box::pin(member_promote(context));
 
 async fn member_promote(mut context: Context) -> Result<(), Exit> {
-    let id = id(&context)?;
-    let session = context.connect().await?;
+    context.expect(1, NO_ID)?;
+    let (session, id) = connect_with_id(&mut context).await?;
     let response = promote_at_any_endpoint(&session.timed_client(), id).await?;
     print_member_change(&session, &response, id, "promoted in")
 }
@@ -159,8 +187,8 @@ pub(crate) const MOVE_LEADER: Run = |context| Box::pin(move_leader(context));
 
 async fn move_leader(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "move-leader command needs 1 argument")?;
-    let target_id = parse_uint(&context.text(0)?, 16, 64).map_err(|error| Exit::arguments(error.to_string()))?;
-    let session = context.connect().await?;
+    let (text, session) = (context.text(0)?, context.connect().await?);
+    let target_id = resolve(&session, &text, std::convert::identity).await?;
     let endpoints = &session.settings.endpoints;
     let mut leader = None;
     for endpoint in endpoints {
@@ -215,6 +243,17 @@ mod tests {
             is_learner,
             ..Member::default()
         }
+    }
+
+    #[test]
+    fn an_id_goes_before_a_name_and_a_name_must_be_unique() {
+        let members =
+            [(0xa, "b"), (0xb, "e1"), (1, "twin"), (2, "twin"), (3, "")].map(|(id, name)| member(id, name, false));
+        let id = |text| find_member(&members, text).ok().map(|found| found.map(|member| member.id));
+        assert_eq!(
+            ["b", "e1", "twin", ""].map(id),
+            [Some(Some(0xb)), Some(Some(0xb)), None, Some(None)]
+        );
     }
 
     #[test]

@@ -17,10 +17,10 @@ use world::{DynDisk, OsDisk};
 
 use crate::print::{self, Format};
 use crate::restore::{Restore, restore};
-use crate::{Failure, defrag, disk_test, files, hashkv, log, migrate, status};
+use crate::{Failure, Ticker, defrag, disk_test, files, hashkv, log, migrate, status};
 
-use backups::{IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
-pub use backups::{time_or_duration, url as with_identities};
+pub use backups::{IDENTITY, time_or_duration, url as with_identities};
+use backups::{TO_INDEX, TO_REVISION, TO_TIME};
 
 /// A command's implementation. Returns the text for stdout.
 pub type Run = fn(&[OsString], &Values) -> Result<String, Failure>;
@@ -218,8 +218,12 @@ Exit status: 0 if the 99th percentile is under etcd's limit of 10 ms, otherwise 
 
 /// Runs the tool, and returns its exit status.
 pub fn main(arguments: &[OsString]) -> u8 {
+    let run = |call: &cobra::Call<Run>| {
+        let _ticker = Ticker::new("working");
+        (call.run)(&call.arguments, &call.flags)
+    };
     match ETCDUTL.call(arguments) {
-        Ok(call) => match (call.run)(&call.arguments, &call.flags) {
+        Ok(call) => match run(&call) {
             Ok(outcome) => print_stdout(&outcome),
             Err(failure) => {
                 // Scripts may compare the whole stderr of `status` and `hashkv`, so those add advice only on a
@@ -252,6 +256,15 @@ fn print_stderr(text: &str) {
 
 pub(crate) fn disk() -> DynDisk {
     Arc::new(OsDisk::default())
+}
+
+/// The output of a command that reports to a person. JSON has that text as `report`, beside the facts.
+fn report(flags: &Values, mut facts: serde_json::Value, text: String) -> String {
+    if flags.text("write-out") != "json" {
+        return text;
+    }
+    facts["report"] = text.into();
+    format!("{facts}\n")
 }
 
 fn path(text: &str) -> Option<PathBuf> {

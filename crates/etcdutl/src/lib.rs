@@ -40,7 +40,9 @@ pub use backup::{
     Archive, Change, Changes, Dates, Gap, Intact, Period, Query, Reached, Until, backup_changes, export_backup,
     list_backups, verify_backup, verify_target,
 };
-pub use commands::{ETCDUTL, RESTORE_FLAGS, Run, main, run_restore, run_status, time_or_duration, with_identities};
+pub use commands::{
+    ETCDUTL, IDENTITY, RESTORE_FLAGS, Run, main, run_restore, run_status, time_or_duration, with_identities,
+};
 pub use defrag::defrag;
 pub use failure::Failure;
 pub use hashkv::hashkv;
@@ -48,7 +50,7 @@ pub use keys::Keys;
 pub use log::{log_line, log_nowhere};
 pub use migrate::migrate;
 pub use print::{Format, printable, shell_word};
-pub use progress::Progress;
+pub use progress::{Progress, Ticker};
 pub use recover::identity::{data_dir_identity, ends_with_removal};
 pub use recover::{InPlace, Recover, RecoverOptions, recover};
 pub use restore::{Restore, restore, restore_backup};

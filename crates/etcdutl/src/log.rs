@@ -26,8 +26,10 @@ pub fn log_line(level: Level, message: &str, fields: &[Field<'_>]) {
     };
     let mut line = String::new();
     console_line(&entry, &mut line);
+    let mut out = std::io::stderr().lock();
+    compat::output::show_progress("");
     // A failure to write to stderr cannot be reported.
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    let _ = out.write_all(line.as_bytes());
 }
 
 /// Discards a log line.

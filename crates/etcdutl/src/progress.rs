@@ -1,11 +1,18 @@
 //! A progress line on stderr. It is shown only on a terminal.
 
 use std::io::{IsTerminal as _, stderr};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use compat::output::to_stderr;
+use compat::output::show_progress;
 
 const INTERVAL: Duration = Duration::from_millis(200);
+const TICK: Duration = Duration::from_secs(1);
+
+/// How many values of [`Progress`] have shown a line.
+static SHOWN: AtomicUsize = AtomicUsize::new(0);
 
 /// A terminal line that is overwritten with each update.
 pub struct Progress {
@@ -33,8 +40,10 @@ impl Progress {
         if !self.on_terminal || self.last_shown.is_some_and(|last_shown| last_shown.elapsed() < INTERVAL) {
             return;
         }
-        self.last_shown = Some(Instant::now());
-        to_stderr(format!("\r\x1b[K{}", text()).as_bytes());
+        if self.last_shown.replace(Instant::now()).is_none() {
+            SHOWN.fetch_add(1, Ordering::Relaxed);
+        }
+        show_progress(&text());
     }
 
     /// Shows `done` as a percentage of `total`.
@@ -47,7 +56,35 @@ impl Drop for Progress {
     /// Clears the line.
     fn drop(&mut self) {
         if self.last_shown.is_some() {
-            to_stderr(b"\r\x1b[K");
+            SHOWN.fetch_sub(1, Ordering::Relaxed);
+            show_progress("");
+        }
+    }
+}
+
+/// Counts the seconds of work that cannot tell how far it is, while no [`Progress`] has more to say.
+pub struct Ticker(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+
+impl Ticker {
+    pub fn new(label: &'static str) -> Ticker {
+        let (began, (stop, stopped)) = (Instant::now(), mpsc::channel());
+        let tick = move || {
+            while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+                if SHOWN.load(Ordering::Relaxed) == 0 {
+                    show_progress(&format!("{label}: {} s", began.elapsed().as_secs()));
+                }
+            }
+            show_progress("");
+        };
+        Ticker(stderr().is_terminal().then(|| (stop, std::thread::spawn(tick))))
+    }
+}
+
+impl Drop for Ticker {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let _ = thread.join();
         }
     }
 }

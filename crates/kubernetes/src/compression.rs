@@ -54,6 +54,8 @@ mod tests {
         assert_eq!(expand(frame(DEFLATE, b"\x03\x4b\x4c\x4a\x06\x00")).unwrap(), "abc");
         assert_eq!(expand(frame(DEFLATE, b"\x02\x4b\x4c\x4a\x06\x00")), None);
         assert_eq!(expand(frame(2, b"abc")), None);
+        let object = crate::Object::read(&frame(STORED, br#"{"kind": "Pod", "apiVersion": "v1"}"#));
+        assert_eq!(object.unwrap().text("/kind"), "Pod");
         for other in ["", "k8s\0protobuf", "\0k8s without a checksum"] {
             assert_eq!(expand(other.into()).unwrap(), other);
         }

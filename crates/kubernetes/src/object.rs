@@ -70,7 +70,10 @@ impl Object {
     /// For people. With `hides_data`, the values of a Secret are replaced.
     pub fn shown(&self, hides_data: bool) -> Value {
         let mut json = self.content();
-        for pointer in ["/data", "/stringData", LAST_APPLIED].into_iter().filter(|_| hides_data) {
+        if !hides_data {
+            return json;
+        }
+        for pointer in ["/data", "/stringData", LAST_APPLIED] {
             match json.pointer_mut(pointer) {
                 Some(Value::Object(values)) => values.values_mut().for_each(|value| *value = HIDDEN.into()),
                 Some(value) => *value = HIDDEN.into(),

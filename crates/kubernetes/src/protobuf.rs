@@ -73,8 +73,11 @@ pub(crate) fn object(envelope: &[u8]) -> Option<Map<String, Value>> {
 }
 
 fn message(schema: &str, bytes: &[u8], depth: usize) -> Option<Map<String, Value>> {
+    if depth >= MAX_DEPTH {
+        return None;
+    }
     let mut decoded = Map::new();
-    for (number, wire) in fields(bytes).filter(|_| depth < MAX_DEPTH)? {
+    for (number, wire) in fields(bytes)? {
         let number = number.to_string();
         let known = schema
             .split(' ')
@@ -112,8 +115,10 @@ fn value(kind: &str, wire: Wire<'_>, depth: usize) -> Option<Value> {
         Wire::Bytes(bytes) => bytes,
     };
     let Some(schema) = MESSAGES.get(kind) else {
-        let text = std::str::from_utf8(bytes).ok().filter(|_| kind != "bytes");
-        return Some(text.map_or_else(|| STANDARD.encode(bytes), str::to_owned).into());
+        return Some(match std::str::from_utf8(bytes) {
+            Ok(text) if kind != "bytes" => text.into(),
+            _ => STANDARD.encode(bytes).into(),
+        });
     };
     let mut decoded = message(schema, bytes, depth + 1)?;
     let mut take = |name: &str| decoded.remove(name).unwrap_or_default();

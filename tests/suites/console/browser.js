@@ -10,11 +10,11 @@ import { parseArgs } from "node:util";
 import { chromium } from "playwright-core";
 import { Cluster } from "./cluster.js";
 
-const { values, positionals } = parseArgs({ allowPositionals: true, options: { keys: { type: "string" }, screenshots: { type: "string" } } });
+const { values, positionals } = parseArgs({ allowPositionals: true, options: { etcd: { type: "string" }, keys: { type: "string" }, screenshots: { type: "string" } } });
 const MARKUP = "<img src=x onerror=alert(1)>";
 const RESOURCES = { pods: 6000, "leases/kube-node-lease": 400, events: 900, configmaps: 3000, "cert-manager.io/certificates": 2000 };
 
-const cluster = new Cluster();
+let cluster = new Cluster();
 const browser = await chromium.launch({
   executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
   args: ["--disable-gpu", "--disable-background-networking", "--disable-component-update"],
@@ -28,6 +28,14 @@ page.on("dialog", (dialog) => problems.push(`dialog: ${dialog.message()}`));
 page.on("console", (message) => message.type() === "error" && !message.text().includes("Failed to load resource") && problems.push(message.text()));
 
 const sees = (text) => page.locator("main").getByText(text).filter({ visible: true }).first().waitFor();
+
+const press = (name) => page.getByRole("button", { name, exact: true }).click();
+const card = (title) => page.locator("section.card").filter({ has: page.getByRole("heading", { name: title, exact: true }) });
+
+async function search(prefix) {
+  await page.getByLabel("Key prefix").fill(prefix);
+  await page.getByLabel("Key prefix").press("Enter");
+}
 
 async function screenshot(name) {
   if (!values.screenshots) return;
@@ -104,7 +112,7 @@ async function zoom() {
   await reset.waitFor({ state: "hidden" });
 }
 
-// This cluster has no TLS, so the test adds a certificate to the console's response.
+// No real certificate has such an issuer.
 async function certificates() {
   await page.route((url) => url.pathname.endsWith("/cluster"), async (route) => {
     const json = await (await route.fetch()).json();
@@ -138,28 +146,136 @@ async function membersAndEvents() {
 
 async function secrets() {
   await cluster.put("/registry/secrets/prod/tls", "k8s\0\n\f\n\x02v1\x12\x06Secret\x12\x1b\n\v\n\x03tls\x1a\x04prod\x12\f\n\x01p\x12\x07hunter2");
-  await page.keyboard.press("/");
-  await page.getByLabel("Key prefix").fill("/registry/secrets/prod/");
-  await page.keyboard.press("Enter");
-  await page.getByRole("button", { name: "/registry/secrets/prod/tls" }).click();
-  const response = page.waitForResponse(/api\/value/);
-  await page.getByRole("button", { name: "Show value" }).click();
-  assert(!(await (await response).text()).includes("hunter2"));
-  await sees("Secret tls in namespace prod · v1");
-  await screenshot("secret");
-  await page.getByRole("button", { name: "Reveal the Secret" }).click();
-  await sees("hunter2");
+  await search("/registry/secrets/prod/");
+  await press("/registry/secrets/prod/tls");
+  for (const [title, show] of [["Value", "Show value"], ["History", "Show values"]]) {
+    const response = page.waitForResponse(/show=values/);
+    await press(show);
+    assert.doesNotMatch(await (await response).text(), new RegExp(`hunter2|${btoa("hunter2")}`));
+    await card(title).getByText('"namespace": "prod"').waitFor();
+    await screenshot(`secret-${title}`);
+    await press("Reveal the Secret");
+    await card(title).getByText(btoa("hunter2")).waitFor();
+  }
+  await page.reload();
+  await card("History").getByText("create").waitFor();
+  assert.equal(await page.locator("pre").count(), 0);
 }
 
 async function unalteredText() {
-  const text = "C:\temp, C:\\temp, 日本\u3000語, می\u200cشود";
-  await cluster.put("/text", text);
-  await page.getByLabel("Key prefix").fill("/text");
-  await page.getByLabel("Key prefix").press("Enter");
-  await page.getByRole("button", { name: "/text" }).click();
-  await page.locator(".history").getByText(/^Read at \d/).waitFor();
-  await page.getByRole("button", { name: "Show value" }).click();
-  assert.equal(await page.locator("pre").textContent(), text);
+  const [key, start] = [String.raw`C:\temp\new "x"`, `日本\u3000語, می\u200cشود ${"x".repeat(300_000)}\n`];
+  for (const end of ["C:\temp", "C:\\temp"]) await cluster.put(key, start + end);
+  await search(key);
+  await press(key);
+  await press("Show value");
+  assert.equal(await card("Value").locator("pre").textContent(), `${start}C:\\temp`);
+  await press("Show values");
+  assert.equal(await page.locator(".diff").textContent(), `  ${start}- C:\temp\n+ C:\\temp\n`);
+}
+
+async function deletedKeys() {
+  const key = "/gone/key";
+  for (let n = 0; n < 21; n++) await cluster.put(key, `first life ${n}`);
+  cluster.etcdctl("del", key);
+  await cluster.put(key, "second life");
+  cluster.etcdctl("del", key);
+  cluster.etcdctl("backup", "now");
+  await search("/gone/");
+  await card("Deleted keys").getByRole("button", { name: key }).first().click();
+  await sees("The key does not exist now.");
+  await card("History").getByText(/revision \d+ · .*\d\d:\d\d:\d\d/).first().waitFor();
+  await press("Show values");
+  for (const text of ["second life", "- first life 19"]) await sees(text);
+  await screenshot("deleted");
+  await press("Older");
+  await card("History").locator("li").nth(4).waitFor({ state: "detached" });
+  await page.reload();
+  await press("Show values");
+  await sees("first life 0");
+  assert.equal(await card("History").locator("li").count(), 4);
+  await press("Newer");
+  await sees("4 older");
+  await page.goBack();
+  await card("History").getByText("4 older").waitFor({ state: "detached" });
+  await press("Newer");
+
+  await cluster.call("kv/compaction", { revision: (await cluster.get("key")).header.revision });
+  await page.reload();
+  await sees("The key has none in this period.");
+  await card("History").getByRole("button", { name: "Search the backup" }).click();
+  await sees("4 older");
+  await card("Deleted keys").getByRole("button", { name: key }).nth(1).waitFor();
+}
+
+async function narrowWindow() {
+  await page.setViewportSize({ width: 390, height: 800 });
+  await search("/registry/pods/");
+  await card("Keys").getByRole("button", { name: "/registry/pods/" }).first().click();
+  await card("Value").getByText(/^Revision/).waitFor();
+  const { y } = await card("Value").boundingBox();
+  assert(y > -1 && y < 600, `the value is at ${y}`);
+  await page.keyboard.press("1");
+  const scrolled = card("Members").locator(".scroll");
+  const old = await scrolled.elementHandle();
+  await scrolled.evaluate((element) => (element.scrollLeft = 100));
+  await old.waitForElementState("hidden");
+  assert.equal(await scrolled.evaluate((element) => element.scrollLeft), 100);
+  await page.setViewportSize({ width: 1440, height: 900 });
+}
+
+async function keptSettings() {
+  await page.keyboard.press("2");
+  await press("5 min");
+  await page.keyboard.press("t");
+  await page.reload();
+  await page.locator("html[data-theme=dark]").getByRole("button", { name: "5 min", exact: true, pressed: true }).waitFor();
+  await page.keyboard.press("t");
+}
+
+async function clients() {
+  const writes = setInterval(() => cluster.put("/busy/key", "x"), 100);
+  try {
+    await page.keyboard.press("3");
+    await page.locator(".heat > :nth-child(4)").getByText("/busy/").click();
+    await card("Clients").getByText("All prefixes").waitFor();
+    await card("Clients").getByText("127.0.0.1").waitFor();
+    await press("User");
+    await card("Clients").getByText("(anonymous)").waitFor();
+  } finally {
+    clearInterval(writes);
+  }
+}
+
+async function otherCluster(options, test) {
+  await page.goto("about:blank");
+  await cluster.stop();
+  cluster = new Cluster();
+  await cluster.start(positionals[0], { size: 1, ...options });
+  for (const [key, value] of [["/own/key", "old"], ["/own/key", "new"], ["/other", "x"]]) cluster.etcdctl("put", key, value);
+  await test();
+  await search("/own/");
+  await press("/own/key");
+  await press("Show values");
+  await sees("- old");
+}
+
+async function tlsAndAuthentication() {
+  for (const line of ["user add root:a", "user add u:b", "role add r", "role grant-permission r read /own/ --prefix", "user grant-role u r", "auth enable"]) {
+    cluster.etcdctl(...line.split(" "));
+  }
+  await page.goto(`${(await cluster.console("--user=root:a")).url}#members`);
+  await card("Certificates").getByText("--cert-file").waitFor();
+  await page.goto(`${(await cluster.console("--user=u:b")).url}#keys?key=/other`);
+  await card("Keys").getByText("Permission denied").waitFor();
+  for (const title of ["Value", "History"]) await card(title).getByText(/permission denied/).waitFor();
+}
+
+async function etcdMember() {
+  await page.goto(`${(await cluster.console()).url}#space`);
+  await sees("Needs Quorate");
+  await page.keyboard.press("1");
+  await sees("1 of 1 voter working");
+  await page.keyboard.press("6");
 }
 
 async function oldState(child) {
@@ -206,17 +322,18 @@ async function keyBrowser() {
   await page.getByRole("button", { name: "Next" }).press("Enter");
   await sees(/^51–/);
   await page.getByRole("button", { name: "/registry/pods/team-1/" }).first().press("Enter");
-  await sees("The key was created");
+  await page.reload();
+  for (const text of [/^51–/, "version 1", "Earlier ones are compacted"]) await sees(text);
   await screenshot("keys");
 
   await page.keyboard.press("/");
   await page.getByLabel("Key prefix").fill("/<img");
   await page.keyboard.press("Enter");
   await page.getByRole("button", { name: String.raw`/${MARKUP}/\x1b` }).click();
-  await sees("Older versions were compacted.");
-  assert(!requests.some((url) => url.includes("api/value")));
+  await card("History").getByText("update").waitFor();
+  assert(!requests.some((url) => url.includes("show=values")));
   // The older version was written before the compacted revision.
-  await page.getByRole("button", { name: "Show value" }).nth(1).click();
+  await press("Show values");
   await sees(`old ${MARKUP}`);
   assert.equal(await page.locator("main img").count(), 0);
   await screenshot("value");
@@ -227,7 +344,8 @@ async function failures(url, child) {
   await page.goto("about:blank");
   await page.goto(url);
   await sees("quorum lost");
-  await sees("member down · etcd-2");
+  for (const text of ["member down · etcd-2", "1 of 3 voters up", "1 can take part"]) await sees(text);
+  await page.getByRole("row").filter({ hasText: "etcd-2" }).getByText("voter").waitFor();
   await screenshot("no-quorum");
   await page.keyboard.press("8");
   await sees(/etcd-0.* lost contact with etcd-2\./);
@@ -242,11 +360,19 @@ async function failures(url, child) {
   await page.keyboard.press("2");
   await page.locator(".card", { hasText: "Write latency" }).getByText("etcd-2").waitFor();
   await screenshot("no-quorum-latency");
-  for (const [key, name, text] of [["3", "traffic", `/${MARKUP}/`], ["4", "space", "Largest prefixes"], ["5", "backup", "Members"], ["6", "keys", /^1–50 of /]]) {
+  for (const [key, name, text] of [["3", "traffic", `/${MARKUP}/`], ["4", "space", "Largest prefixes"], ["5", "backup", "It sends no report."], ["6", "keys", /^1–50 of /]]) {
     await page.keyboard.press(key);
     await sees(text);
     await screenshot(`no-quorum-${name}`);
   }
+  await search("/busy/");
+  await press("/busy/key");
+  await card("History").getByText("update").first().waitFor();
+  const { reports } = await (await fetch(`${url}api/cluster`)).json();
+  assert.doesNotMatch(JSON.stringify(reports.map((report) => report.slowest)), /health/);
+  await cluster.run(1, 2);
+  await page.keyboard.press("1");
+  await sees("3 of 3 voters working");
   child.kill();
   await page.getByRole("alert").getByText("does not respond").waitFor();
 }
@@ -283,12 +409,18 @@ try {
   await keyBrowser();
   await unalteredText();
   await secrets();
+  await deletedKeys();
+  await narrowWindow();
+  await keptSettings();
+  await clients();
   await membersAndEvents();
   await otherOrigin();
   await oldState(child);
   await failures(url, child);
-  assert.deepEqual(problems, []);
   assert.deepEqual(requests.filter((other) => !other.startsWith(url)), []);
+  await otherCluster({ tls: true }, tlsAndAuthentication);
+  if (values.etcd) await otherCluster({ etcd: values.etcd }, etcdMember);
+  assert.deepEqual(problems, []);
   console.log("the console passed");
 } catch (error) {
   console.error(problems, await page.locator("body").innerText());

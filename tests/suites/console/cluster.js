@@ -12,16 +12,23 @@ const base64 = (text) => Buffer.from(text).toString("base64");
 export class Cluster {
   #processes;
   #console;
+  #flags;
+  #server;
 
-  async start(bin) {
+  async start(bin, { size = 3, tls = false, etcd = "" } = {}) {
     this.bin = bin;
-    this.#processes = await createCluster({ size: 3, name_prefix: "etcd-" });
-    const { dir, members, request } = this.#processes;
+    this.#processes = await createCluster({ size, tls, name_prefix: "etcd-" });
+    const { dir, members } = this.#processes;
     this.endpoints = members.map((member) => member.client_url);
+    this.#flags = tls ? [`--cacert=${dir}/ca.pem`, `--cert=${dir}/cert.pem`, `--key=${dir}/key.pem`] : [];
     mkdirSync(join(dir, "backup"));
-    const flags = [`--backup-to=file://${dir}/backup`, "--max-txn-ops=1000"];
-    for (const member of members.keys()) await request("start", { member, binary: join(bin, "etcd"), flags });
-    for (const member of members.keys()) await request("ready", { member });
+    this.#server = etcd ? { binary: etcd } : { binary: join(bin, "etcd"), flags: [`--backup-to=file://${dir}/backup`, "--max-txn-ops=1000"] };
+    await this.run(...members.keys());
+  }
+
+  async run(...members) {
+    for (const member of members) await this.#processes.request("start", { member, ...this.#server });
+    for (const member of members) await this.#processes.request("ready", { member });
   }
 
   kill(member) {
@@ -29,7 +36,7 @@ export class Cluster {
   }
 
   etcdctl(...words) {
-    return execFileSync(join(this.bin, "etcdctl"), [`--endpoints=${this.endpoints}`, ...words], { encoding: "utf8" });
+    return execFileSync(join(this.bin, "etcdctl"), [`--endpoints=${this.endpoints}`, ...this.#flags, ...words], { encoding: "utf8" });
   }
 
   async call(path, request, member = 0) {
@@ -53,8 +60,9 @@ export class Cluster {
     }
   }
 
-  async console() {
-    const child = spawn(join(this.bin, "etcdctl"), ["console", `--endpoints=${this.endpoints[0]}`], { stdio: ["ignore", "pipe", "ignore"] });
+  async console(...flags) {
+    this.#console?.kill("SIGKILL");
+    const child = spawn(join(this.bin, "etcdctl"), ["console", `--endpoints=${this.endpoints[0]}`, ...this.#flags, ...flags], { stdio: ["ignore", "pipe", "ignore"] });
     this.#console = child;
     const [url] = await once(createInterface({ input: child.stdout }), "line");
     return { url, child };

@@ -541,6 +541,32 @@ async fn only_the_first_host_reads_the_backup() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_repeated_recovery_to_a_duration_ago_is_the_same_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = testkit::member::backup_target(&dir.path().join("backups"));
+    let mut hosts = Hosts::start(dir.path(), 2, &[&format!("--backup-to={url}")]).await;
+    let endpoint = hosts.cluster.members[0].as_ref().unwrap().endpoint.clone();
+    let back_up = format!("etcdctl --endpoints={endpoint} backup now");
+    until(async || hosts.run(0, &back_up), String::new).await;
+    let point = std::time::Instant::now();
+    hosts.run(0, "sleep 6").unwrap();
+    hosts.cluster.put(0, "key", "mistake").await;
+    hosts.run(0, &back_up).unwrap();
+    hosts.stop(0..2);
+    let command = format!("{RECOVER} --from-backup={url} --to-time={}s -w json", point.elapsed().as_secs() - 2);
+    let json = |index, command: &str| -> serde_json::Value {
+        serde_json::from_str(&hosts.run(index, command).unwrap()).unwrap()
+    };
+    let (first, second) = (json(0, &command), json(0, &command));
+    assert_eq!(first["clusterId"], second["clusterId"]);
+    let rejoin = format!("{} -w json", second["rejoinCommand"].as_str().unwrap());
+    assert_eq!(json(1, &rejoin)["clusterId"], first["clusterId"]);
+    hosts.cluster.restart(0);
+    assert_eq!(hosts.value(0).await, "old");
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn the_end_of_a_backup_does_not_replace_newer_data() {
     let dir = tempfile::tempdir().unwrap();
     let (target, away) = (dir.path().join("backups"), dir.path().join("away"));

@@ -6,9 +6,12 @@ mod upgrade;
 mod volume;
 
 use crate::Run;
-use crate::replace::print_line;
 
 pub(crate) const CHECK_EXPIRY: Run = |context| Box::pin(async move { expiry::check(&context) });
 pub(crate) const PREPARE_UPGRADE: Run = |context| Box::pin(upgrade::prepare(context));
 pub(crate) const PREPARE_VOLUME: Run = |context| Box::pin(volume::prepare(context));
 pub(crate) const RECORD_FOUNDING: Run = |context| Box::pin(founding::record(context));
+
+fn print_line(line: &str) {
+    crate::print::out(format!("{line}\n").as_bytes());
+}

@@ -58,7 +58,10 @@ downgrade target, downgrade enabled.",
 pub(crate) const MOVE_LEADER: Command<Run> = Command {
     group: MAINTENANCE,
     run: Some(cluster::MOVE_LEADER),
-    ..Command::new("move-leader <transferee-member-id>", "Transfers leadership to another member")
+    ..Command::new(
+        "move-leader <transferee-member-id>",
+        "Transfers leadership to the member with this ID or name",
+    )
 };
 
 pub(crate) const MEMBER: Command<Run> = Command {
@@ -74,12 +77,15 @@ pub(crate) const MEMBER: Command<Run> = Command {
         },
         Command {
             run: Some(cluster::MEMBER_REMOVE),
-            ..Command::new("remove <memberID>", "Removes a member")
+            ..Command::new("remove <memberID>", "Removes the member with this ID or name")
         },
         Command {
             flags: &[text("peer-urls", "new peer URLs of the member, comma-separated")],
             run: Some(cluster::MEMBER_UPDATE),
-            ..Command::new("update <memberID> [options]", "Changes a member's peer URLs")
+            ..Command::new(
+                "update <memberID> [options]",
+                "Changes the peer URLs of the member with this ID or name",
+            )
         },
         Command {
             long: "Lists the members.
@@ -120,10 +126,10 @@ Exit status: 0 if they may stop, 1 if not or if that is unknown, 128 for an unkn
         },
         Command {
             run: Some(cluster::MEMBER_PROMOTE),
-            ..Command::new("promote <memberID>", "Promotes a learner to a voting member")
+            ..Command::new("promote <memberID>", "Promotes the learner with this ID or name to a voting member")
         },
         Command {
-            long: "Removes the members with these peer URLs, one at a time.
+            long: "Removes the members with these peer URLs, names or IDs, one at a time.
 
 A URL that no member has is skipped, so the command can be repeated. It stops unless every voter that would remain
 is healthy.",
@@ -135,7 +141,7 @@ is healthy.",
                 "remove nothing unless at least this many voters would remain",
             )],
             run: Some(replace::prune::MEMBER_PRUNE),
-            ..Command::new("prune <peerURL>...", "Removes the members with these peer URLs")
+            ..Command::new("prune <peerURL|name|ID>...", "Removes several members, one at a time")
         },
         Command {
             long: "Replaces a member with a new one.

@@ -48,6 +48,10 @@ pub(crate) const TOP: Command<Run> = Command {
 };
 
 pub(crate) const CONSOLE: Command<Run> = Command {
-    flags: &[flag("port", Kind::Uint, "0", "port on 127.0.0.1; 0 picks a free one")],
+    flags: &[
+        super::past::BACKUP,
+        etcdutl::IDENTITY,
+        flag("port", Kind::Uint, "0", "port on 127.0.0.1; 0 picks a free one"),
+    ],
     ..command("console", "Serves a read-only web console on loopback", diagnose::CONSOLE)
 };

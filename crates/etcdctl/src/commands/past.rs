@@ -1,19 +1,14 @@
 //! Definitions of `history` and `undo`. They cannot be abbreviated, so `h` and `u` keep meaning `help` and `user`.
 
-use compat::cobra::{Command, Flag, Kind};
+use compat::cobra::{Command, Flag};
+use etcdutl::IDENTITY;
 
-use super::{KEYS, flag, revision, switch, text};
+use super::{KEYS, revision, switch, text};
 use crate::{Run, past};
 
-const BACKUP: Flag = text(
+pub(super) const BACKUP: Flag = text(
     "backup",
     "URL of the cluster's backup; empty asks the cluster, which answers only root",
-);
-const IDENTITY: Flag = flag(
-    "identity",
-    Kind::List,
-    "",
-    "file or pipe with the secret age keys of an encrypted backup (repeatable)",
 );
 const NAMESPACE: Flag = text(
     "kubernetes-namespace",

@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use doctor::{Evidence, StopRefusal};
+use serde_json::json;
 
 use super::examine;
 use super::members::Members;
 use crate::exit::{ERROR, Exit};
-use crate::print::{self, Format};
+use crate::print;
 use crate::settings::Settings;
 use crate::{Context, Run};
 
@@ -26,15 +27,14 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
         return Err(Exit::arguments("--wait-timeout needs --wait"));
     }
     let settings = Settings::read(&mut context, &[])?;
-    if settings.printer.format != Format::Simple {
-        return Err(settings.printer.unsupported());
-    }
+    let (printer, is_json) = (settings.printer, settings.printer.is_json()?);
     if includes_self && settings.endpoints.len() != 1 {
         return Err(Exit::arguments("--self needs exactly one endpoint"));
     }
     let mut members = Members::new(&context, settings)?;
     let (started, mut reported) = (Instant::now(), String::new());
     let mut lacks_own_name = includes_self;
+    let _ticker = etcdutl::Ticker::new("examining the cluster");
     loop {
         let evidence = examine_with_current_list(&mut members).await?;
         // A member can stall for a few seconds just as its pod is deleted. Kubernetes stops the pod as soon as this
@@ -54,22 +54,24 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
             }
             (compat::strconv::printable(&names.join(", ")), doctor::check_stop(&evidence, &names))
         };
+        let facts = |is_ok: bool, reason: &str| json!({"okToStop": is_ok, "members": names, "reason": reason});
+        let refuse = |reason: &str, advice: &str| {
+            if is_json {
+                printer.line(&facts(false, reason), "");
+            }
+            Err(Exit::new(ERROR, format!("do not stop {subject}: {reason}{advice}")))
+        };
         let reason = match verdict {
             Ok(remaining) => {
-                print::out(format!("OK to stop {subject}: {remaining}.\n").as_bytes());
+                printer.line(&facts(true, &remaining.to_string()), &format!("OK to stop {subject}: {remaining}."));
                 return Ok(());
             }
             Err(StopRefusal::Argument(reason)) => return Err(Exit::arguments(reason)),
-            Err(StopRefusal::Never(reason)) => {
-                return Err(Exit::new(ERROR, format!("do not stop {subject}: {reason}")));
-            }
+            Err(StopRefusal::Never(reason)) => return refuse(&reason, ""),
             Err(StopRefusal::NotNow(reason)) => reason,
         };
         if !waits || !timeout.is_zero() && started.elapsed() >= timeout {
-            return Err(Exit::new(
-                ERROR,
-                format!("do not stop {subject}: {reason}. For details, run etcdctl doctor"),
-            ));
+            return refuse(&reason, ". For details, run etcdctl doctor");
         }
         if reason != reported {
             print::to_stderr(&format!("Waiting: {reason}.\n"));

@@ -45,7 +45,7 @@ pub(crate) async fn read_twice(endpoints: &[Candidate]) -> Vec<Reads> {
 
 /// One read, and how it failed if it did. `None` if the refusal says nothing about the member's health.
 async fn read(connection: &Connection) -> Option<(Read, Option<FailureKind>)> {
-    // For a single key, a leasing proxy would write.
+    // For a single key, a leasing proxy would write. Members do not count this range as traffic.
     let request = RangeRequest {
         key: "health".into(),
         range_end: "health\0".into(),
@@ -134,7 +134,11 @@ pub(crate) async fn add_hashes(members: &Members, endpoints: &[Candidate], evide
     };
     evidence.hashes = results.iter().flatten().cloned().collect();
     evidence.hash_error = results.iter().find_map(|result| result.clone().err());
-    members.hashes.replace(Some((at, ids, results)));
+    // A member that has refused the connection may be back at the next examination.
+    let is_refused = results
+        .iter()
+        .any(|result| result.as_ref().is_err_and(|it| it.kind == FailureKind::Refused));
+    members.hashes.replace((!is_refused).then_some((at, ids, results)));
 }
 
 async fn hash(

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use ::backup::format_millis;
 use api::pb::mvccpb::KeyValue;
-use etcdutl::{Change, Period, printable};
+use etcdutl::{Change, Period, Ticker, printable};
 use kubernetes::Object;
 use serde::Serialize;
 use serde_json::json;
 
 use super::Invocation;
 use super::selection::Point;
-use super::values::{Values, indented};
+use super::source::Search;
+use super::values::{Values, for_terminal, indented};
 use crate::exit::Exit;
 use crate::print;
 
@@ -44,32 +45,48 @@ fn is_creation(change: &Change) -> bool {
     change.after.as_ref().is_some_and(|kv| kv.version == 1)
 }
 
+/// Whether the key's state before the change is known.
+pub(super) fn has_origin(change: &Change) -> bool {
+    change.before.is_some() || is_creation(change)
+}
+
+pub(super) fn operation(change: &Change) -> &'static str {
+    match change.after {
+        Some(_) if is_creation(change) => "create",
+        Some(_) => "update",
+        None => "delete",
+    }
+}
+
+pub(super) fn manager(change: &Change) -> Option<String> {
+    if !has_origin(change) {
+        return None;
+    }
+    let object = |kv: &Option<KeyValue>| Object::read(&kv.as_ref()?.value);
+    Some(printable(
+        object(&change.after)?.manager(object(&change.before).as_ref())?.as_bytes(),
+    ))
+}
+
 impl Row {
     fn new(change: &Change, flags: &compat::cobra::Values) -> Row {
         let values = Values {
             shows_secrets: flags.flag("show-secrets"),
         };
         let (before, after) = (change.before.as_ref(), change.after.as_ref());
-        let is_known = before.is_some() || is_creation(change);
         let unknown = || vec!["(the previous value is compacted)".to_owned()];
-        let object = |kv: Option<&KeyValue>| Object::read(&kv?.value);
-        let manager = |new: Object| new.manager(object(before).as_ref()).map(|name| printable(name.as_bytes()));
         Row {
             revision: change.revision,
             time: change.time.map(format_millis),
-            operation: match after {
-                Some(_) if is_creation(change) => "create",
-                Some(_) => "update",
-                None => "delete",
-            },
+            operation: operation(change),
             key: printable(&change.key),
-            manager: if is_known { object(after).and_then(manager) } else { None },
+            manager: manager(change),
             value: match flags.flag("values") {
-                true => after.or(before).map_or_else(unknown, |kv| values.lines(kv)),
+                true => after.or(before).map_or_else(unknown, |kv| for_terminal(&values.lines(kv))),
                 false => Vec::new(),
             },
             diff: match flags.flag("diff") {
-                true if is_known => values.diff(before, after),
+                true if has_origin(change) => for_terminal(&values.diff(before, after)),
                 true => unknown(),
                 false => Vec::new(),
             },
@@ -95,7 +112,7 @@ impl Total {
         let size = |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| (kv.key.len() + kv.value.len()) as i64);
         self.changes += 1;
         self.deletions += u64::from(change.after.is_none());
-        if change.before.is_some() || is_creation(change) {
+        if has_origin(change) {
             self.net_bytes += size(&change.after) - size(&change.before);
         } else {
             self.changes_of_unknown_size += 1;
@@ -149,27 +166,39 @@ pub(super) fn history(invocation: &Invocation) -> Result<(), Exit> {
     let mut totals: BTreeMap<Vec<u8>, Total> = BTreeMap::new();
     let (mut last_too_early, mut separator) = (0, "");
     if *is_json && !is_summary {
-        print::out(b"{\"changes\":[");
+        print::out(b"{\"changes\":[\n");
     }
-    let mut period = source.changes(selection, (after, through), true, &mut |mut change| {
+    let search = Search {
+        selection,
+        after,
+        through,
+        only_deletions: flags.flag("deletions"),
+    };
+    let mut ticker = Some(Ticker::new("reading the history"));
+    let mut period = source.changes(search, &mut |mut change| {
         change.time = change.time.or_else(|| source.time_of(change.revision));
         if matches!((since, change.time), (Some(Point::Time(since)), Some(time)) if time < since) {
             last_too_early = change.revision;
-        } else if flags.flag("deletions") && change.after.is_some() {
-            return Ok(());
         } else if is_summary {
             totals
                 .entry(group(&change.key, selection.argument().len()).to_vec())
                 .or_default()
                 .add(&change);
-        } else if *is_json {
-            print::out(format!("{separator}\n{}", json!(Row::new(&change, flags))).as_bytes());
-            separator = ",";
         } else {
-            print::out(Row::new(&change, flags).text().as_bytes());
+            // It would write into a pager.
+            ticker = None;
+            let row = Row::new(&change, flags);
+            let text = if *is_json {
+                format!("{separator}{}\n", json!(row))
+            } else {
+                row.text()
+            };
+            print::out(text.as_bytes());
+            separator = ",";
         }
         Ok(())
     })?;
+    drop(ticker);
     let is_shortened = period.after > after;
     period.after = period.after.max(last_too_early);
     period.gaps.retain(|gap| gap.through >= period.after);

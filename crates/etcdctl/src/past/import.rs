@@ -5,12 +5,12 @@ use std::path::Path;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
-use etcdutl::{Keys, printable};
+use etcdutl::{Keys, Ticker, printable};
 use kubernetes::Namespace;
 use serde_json::json;
 
 use super::writer::{Write, Writer};
-use super::{get, get_prefix, is_json, objects, unreadable};
+use super::{get, get_prefix, objects, unreadable};
 use crate::exit::{ERROR, Exit};
 use crate::{Context, print};
 
@@ -28,6 +28,7 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
         .flags
         .given("kubernetes-namespace")
         .then(|| context.flags.text("kubernetes-namespace"));
+    let reading = Ticker::new("reading the snapshot");
     let file = Keys::open(Path::new(&context.arguments[0])).map_err(unreadable)?;
     let all = RangeRequest {
         keys_only: true,
@@ -56,6 +57,7 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
         ));
     }
     let exposed = objects::order(&mut keys, layout.as_ref(), |key| load(&file, key))?;
+    drop(reading);
     let is_namespace = namespace.is_some();
     match exposed {
         _ if context.flags.flag("controllers-stopped") => {}
@@ -69,7 +71,7 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
         None => {}
     }
     let session = context.connect().await?;
-    let is_json = is_json(session.printer())?;
+    let is_json = session.printer().is_json()?;
     let mut writer = Writer::new(session.timed_client(), is_json);
     (writer.overwrites, writer.is_dry_run) = (context.flags.flag("overwrite"), context.flags.flag("dry-run"));
     let write = |at: usize| {

@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `history`, `undo`, `import` | the commands |
+//! | `page` | a key's value and history for the console |
 //! | `selection` | which keys, and which point |
 //! | `source` | changes and earlier states, from the cluster and from its backup |
 //! | `plan` | the point that an undo proposes, and what it does to each key |
@@ -13,6 +14,7 @@
 mod history;
 mod import;
 mod objects;
+mod page;
 mod plan;
 mod selection;
 mod source;
@@ -25,8 +27,8 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use crate::exit::{ERROR, Exit};
-use crate::print::Format;
-use crate::{Context, Run};
+use crate::{Context, Run, print};
+pub(crate) use page::look_up;
 use selection::Selection;
 use source::Source;
 
@@ -41,32 +43,28 @@ struct Invocation {
     is_json: bool,
 }
 
-/// Reading a backup blocks, so the command gets a thread, while this one serves the connection.
 async fn run(mut context: Context, command: fn(&Invocation) -> Result<(), Exit>) -> Result<(), Exit> {
     let selection = Selection::read(&context)?;
     let session = context.connect().await?;
-    let (is_json, client) = (is_json(session.printer())?, session.timed_client());
-    let work = tokio::task::spawn_blocking(move || {
-        let source = Source::open(client, &context.flags, &selection)?;
+    let (is_json, flags) = (session.printer().is_json()?, context.flags.clone());
+    let first_read = source::probe(&selection, 0);
+    let work = move |source: Source| {
+        source
+            .warning
+            .iter()
+            .for_each(|text| print::to_stderr(&format!("Warning: {text}\n")));
         command(&Invocation {
             context,
             selection,
             source,
             is_json,
         })
-    });
-    work.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    };
+    Source::with(session.timed_client(), flags, first_read, work).await
 }
 
 fn wait<T>(future: impl Future<Output = T>) -> T {
     Handle::current().block_on(future)
-}
-
-fn is_json(printer: &crate::print::Printer) -> Result<bool, Exit> {
-    match printer.format {
-        Format::Simple | Format::Json => Ok(printer.format == Format::Json),
-        _ => Err(printer.unsupported()),
-    }
 }
 
 fn unreadable(failure: etcdutl::Failure) -> Exit {

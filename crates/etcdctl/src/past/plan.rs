@@ -9,7 +9,7 @@ use kubernetes::Object;
 
 use super::objects;
 use super::selection::Selection;
-use super::source::{Source, State};
+use super::source::{Search, Source, State};
 use super::writer::Write;
 use crate::exit::{ERROR, Exit};
 
@@ -45,10 +45,16 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
     // The cluster first, and then the backup from its end, because a replay takes long.
     let mut starts = source.entry_points();
     starts.splice(..0, (!starts.is_empty()).then_some(1));
-    let (mut after, mut uses_backup) = (1, false);
+    let mut after = source.compacted(watched)?.min(through);
     loop {
         let mut last = None;
-        let period = source.changes(watched, (after, through), uses_backup, &mut |change| {
+        let search = Search {
+            selection: watched,
+            after,
+            through,
+            only_deletions: false,
+        };
+        let period = source.changes(search, &mut |change| {
             if is_candidate(&change, namespace.is_some()) {
                 last = Some(change);
             }
@@ -64,7 +70,7 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
             return Ok(last.revision - 1);
         }
         through = known_after;
-        let is_complete = !uses_backup || known_after == after;
+        let is_complete = known_after == after;
         let Some(start) = starts.iter().rfind(|start| **start < through && is_complete) else {
             let reason = source
                 .lack_of_backup()
@@ -79,7 +85,7 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
                 format!("there is no {what} to undo after revision {through}{reason}"),
             ));
         };
-        (after, uses_backup) = (*start, true);
+        after = *start;
     }
 }
 

@@ -3,8 +3,10 @@
 use std::cell::RefCell;
 use std::io::IsTerminal as _;
 use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use api::pb::etcdserverpb::watch_create_request::FilterType;
 use api::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use api::pb::mvccpb::KeyValue;
 use api::pb::mvccpb::event::EventType;
@@ -15,7 +17,7 @@ use client::{Client, Watch};
 use compat::cobra::Values;
 use compat::strconv::printable;
 use compat::zap::{Field, Level};
-use etcdutl::{Archive, Change, Dates, Gap, Keys, Period, Query};
+use etcdutl::{Archive, Change, Dates, Gap, Keys, Period, Query, Ticker};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::selection::{Point, Selection};
@@ -33,7 +35,22 @@ pub(super) struct Source {
     pub head: i64,
     /// Or why there is none.
     archive: Result<Archive, String>,
+    /// Why the backup that the cluster names is not read.
+    pub warning: Option<String>,
     dates: RefCell<Dates>,
+    /// Whether the reads do without a quorum.
+    serializable: bool,
+    /// It is gone once nobody waits for the result.
+    caller: Weak<()>,
+}
+
+/// Which changes to visit: those after one revision and through another.
+#[derive(Clone, Copy)]
+pub(super) struct Search<'s> {
+    pub selection: &'s Selection,
+    pub after: i64,
+    pub through: i64,
+    pub only_deletions: bool,
 }
 
 type Visitor<'v> = &'v mut dyn FnMut(Change) -> Result<(), Exit>;
@@ -46,7 +63,7 @@ fn log(level: Level, message: &str, fields: &[Field<'_>]) {
 }
 
 /// The cheapest read that a reader of the selection may make. Revision 0 is the latest.
-fn probe(selection: &Selection, revision: i64) -> RangeRequest {
+pub(super) fn probe(selection: &Selection, revision: i64) -> RangeRequest {
     RangeRequest {
         revision,
         count_only: true,
@@ -72,8 +89,21 @@ fn skip(period: &mut Period, through: i64) {
 }
 
 impl Source {
-    pub(super) fn open(client: Client, flags: &Values, selection: &Selection) -> Result<Source, Exit> {
-        let header = wait(client.range(&probe(selection, 0)))?.header.unwrap_or_default();
+    /// Reading a backup blocks, so the work gets a thread, while this one serves the connection.
+    pub(super) async fn with<T: Send + 'static>(
+        client: Client,
+        flags: Values,
+        first_read: RangeRequest,
+        work: impl FnOnce(Source) -> Result<T, Exit> + Send + 'static,
+    ) -> Result<T, Exit> {
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        print::without_blocking(move || work(Source::open(client, &flags, &first_read, caller)?)).await
+    }
+
+    fn open(client: Client, flags: &Values, first_read: &RangeRequest, caller: Weak<()>) -> Result<Source, Exit> {
+        let header = wait(client.range(first_read))?.header.unwrap_or_default();
+        let (_ticker, mut warning) = (Ticker::new("listing the backup"), None);
         let client = client.unobserved();
         let open =
             |url: &str| Archive::open(&etcdutl::with_identities(url.as_ref(), flags), Some(header.cluster_id), log);
@@ -83,8 +113,8 @@ impl Source {
             match wait(client.backup_status(&BackupStatusRequest {})) {
                 Ok(status) if status.target.is_empty() => Err("the member has no --backup-to".to_owned()),
                 Ok(status) => open(&status.target).map_err(|failure| {
-                    let problem = printable(&format!("the backup at {} is not read: {}", status.target, failure.text));
-                    print::to_stderr(&format!("Warning: {problem}\n"));
+                    warning =
+                        Some(printable(&format!("the backup at {} is not read: {}", status.target, failure.text)));
                     "the backup cannot be read".to_owned()
                 }),
                 Err(error) if error.code == Code::Unimplemented => {
@@ -97,8 +127,36 @@ impl Source {
             client,
             head: header.revision,
             archive,
+            warning,
             dates: RefCell::default(),
+            serializable: first_read.serializable,
+            caller,
         })
+    }
+
+    fn is_compacted(&self, selection: &Selection, revision: i64) -> Result<bool, Exit> {
+        let request = RangeRequest {
+            serializable: self.serializable,
+            ..probe(selection, revision)
+        };
+        match wait(self.client.range(&request)) {
+            Err(error) if error.is(Error::Compacted) => Ok(true),
+            result => Ok(result.map(|_| false)?),
+        }
+    }
+
+    /// The revision after which the cluster has every change.
+    pub(super) fn compacted(&self, selection: &Selection) -> Result<i64, Exit> {
+        if !self.is_compacted(selection, 1)? {
+            return Ok(1);
+        }
+        let search = Search {
+            selection,
+            after: 1,
+            through: self.head,
+            only_deletions: true,
+        };
+        Ok(self.watch(search, &mut 1, &mut |_| Ok(()))?.unwrap_or(1))
     }
 
     /// Why no backup is read.
@@ -144,35 +202,35 @@ impl Source {
         self.archive.as_ref().map(Archive::snapshot_revisions).unwrap_or_default()
     }
 
-    /// Visits the changes after one revision and through another, oldest first. With `uses_backup`, it also visits
-    /// those that the cluster has compacted, before or during the call.
-    pub(super) fn changes(
-        &self,
-        selection: &Selection,
-        (after, through): (i64, i64),
-        uses_backup: bool,
-        visit: Visitor<'_>,
-    ) -> Result<Period, Exit> {
+    /// Visits changes, oldest first. Those that the cluster has compacted, before or during the call, come from the backup.
+    pub(super) fn changes(&self, search: Search<'_>, visit: Visitor<'_>) -> Result<Period, Exit> {
+        let Search {
+            selection,
+            after,
+            through,
+            only_deletions,
+        } = search;
         let mut period = Period {
             after,
             through: after,
             gaps: Vec::new(),
         };
         while period.through < through {
-            let Some(compacted) = self.watch(selection, &mut period.through, through, visit)? else {
+            let Some(compacted) = self.watch(search, &mut period.through, visit)? else {
                 break;
             };
             let through = compacted.min(through);
-            if let (Ok(archive), true) = (&self.archive, uses_backup) {
+            if let Ok(archive) = &self.archive {
                 let query = Query {
                     selects: &|key| selection.contains(key),
                     after: period.through,
                     through,
-                    wants_before: true,
                 };
                 let mut result = Ok(());
                 let part = archive.changes(query, &mut |change| {
-                    result = visit(change);
+                    if !only_deletions || change.after.is_none() {
+                        result = visit(change);
+                    }
                     if result.is_ok() {
                         ControlFlow::Continue(())
                     } else {
@@ -189,31 +247,27 @@ impl Source {
         Ok(period)
     }
 
-    /// Advances `reached` to `through`, or returns the revision of a compaction that is in the way.
-    fn watch(
-        &self,
-        selection: &Selection,
-        reached: &mut i64,
-        through: i64,
-        visit: Visitor<'_>,
-    ) -> Result<Option<i64>, Exit> {
-        let (RangeRequest { key, range_end, .. }, after) = (selection.range(), *reached);
+    /// Advances `reached` to the end of the search, or returns the revision of a compaction that is in the way.
+    fn watch(&self, search: Search<'_>, reached: &mut i64, visit: Visitor<'_>) -> Result<Option<i64>, Exit> {
+        let (Search { selection, through, .. }, after) = (search, *reached);
+        let RangeRequest { key, range_end, .. } = selection.range();
         // A watch may begin at the revision of a compaction, but then lacks what that revision has replaced.
-        let is_compacted = match wait(self.client.range(&probe(selection, after))) {
-            Err(error) if error.is(Error::Compacted) => true,
-            result => result.map(|_| false)?,
-        };
+        let is_compacted = self.is_compacted(selection, after)?;
         let request = WatchCreateRequest {
             key,
             range_end,
             prev_kv: true,
+            filters: Vec::from_iter(search.only_deletions.then_some(FilterType::Noput.into())),
             ..WatchCreateRequest::default()
         };
         let mut watch = Watch::after(&self.client.without_timeout(), after - i64::from(is_compacted), request);
         loop {
+            if self.caller.strong_count() == 0 {
+                return Err(Exit::silent(ERROR));
+            }
             // A watch reconnects for ever, but a read fails after `--command-timeout`.
             let Ok(response) = wait(async { tokio::time::timeout(SILENCE, watch.next_through(through)).await }) else {
-                wait(self.client.range(&probe(selection, 0)))?;
+                self.is_compacted(selection, 0)?;
                 continue;
             };
             let Some(response) = response? else { break };
@@ -245,14 +299,12 @@ impl Source {
 
     /// The keys as they were at a revision; 0 means the latest.
     pub(super) fn state(&self, selection: &Selection, revision: i64) -> Result<State<'_>, Exit> {
-        let file = match (wait(self.client.range(&probe(selection, revision))), &self.archive) {
-            (Err(error), Ok(archive)) if error.is(Error::Compacted) => {
-                Some(archive.keys_at(revision).map_err(unreadable)?)
-            }
-            (Err(error), Err(reason)) if error.is(Error::Compacted) => {
+        let file = match (self.is_compacted(selection, revision)?, &self.archive) {
+            (false, _) => None,
+            (true, Ok(archive)) => Some(archive.keys_at(revision).map_err(unreadable)?),
+            (true, Err(reason)) => {
                 return Err(Exit::new(ERROR, format!("revision {revision} is compacted, and {reason}")));
             }
-            (result, _) => result.map(|_| None)?,
         };
         Ok(State {
             client: &self.client,

@@ -3,22 +3,25 @@
 //! Two revisions define a plan: the point to which the keys return, and the revision at which the plan saw them. So the
 //! same command line always means the same writes, and a repeat continues an interrupted undo.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::IsTerminal as _;
 
 use ::backup::{Moment, format_millis};
-use etcdutl::{printable, shell_word};
+use etcdutl::{Ticker, printable, shell_word};
 use serde::Serialize;
 use serde_json::json;
 
 use super::plan::{self, Action, Requests, Step};
 use super::selection::{Point, Selection};
-use super::values::{Values, indented};
+use super::values::{Values, for_terminal, indented};
 use super::writer::{Outcome, Writer};
 use super::{Invocation, objects, wait};
 use crate::exit::{ERROR, Exit};
 use crate::input::Lines;
 use crate::print;
+
+/// Of the keys that stay as they are. A namespace has many Events, which would bury the writes.
+const LISTED_SKIPS: usize = 10;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -39,6 +42,8 @@ struct Shown {
     action: &'static str,
     key: String,
     diff: Vec<String>,
+    #[serde(skip)]
+    is_write: bool,
 }
 
 struct Plan {
@@ -169,6 +174,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         ..
     } = invocation;
     let flags = &context.flags;
+    let _ticker = Ticker::new("planning");
     let (to, seen) = revisions(invocation)?;
     let (then, now, latest) = (
         source.state(selection, to)?,
@@ -207,8 +213,9 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let show = |step: &Step| Shown {
         action: step.action.label(),
         key: printable(&step.key),
+        is_write: step.write().is_some(),
         diff: if shows_diff(step) {
-            values.diff(step.now.as_ref(), step.then.as_ref())
+            for_terminal(&values.diff(step.now.as_ref(), step.then.as_ref()))
         } else {
             Vec::new()
         },
@@ -298,8 +305,22 @@ impl Report {
             self.plan_revision, self.to_revision
         );
         if has_steps {
-            for Shown { action, key, diff } in &self.steps {
-                text.extend([action, " ", key, "\n", &indented(diff)]);
+            let mut counts = BTreeMap::new();
+            for Shown {
+                action,
+                key,
+                diff,
+                is_write,
+            } in &self.steps
+            {
+                let count: &mut usize = counts.entry(*action).or_default();
+                *count += usize::from(!is_write);
+                if *count <= LISTED_SKIPS {
+                    text.extend([action, " ", key, "\n", &indented(diff)]);
+                }
+            }
+            for (action, count) in counts.into_iter().filter(|(_, count)| *count > LISTED_SKIPS) {
+                text += &format!("{action} {} more keys, which -w json lists\n", count - LISTED_SKIPS);
             }
         }
         text.extend(self.warnings.iter().flat_map(|warning| ["Warning: ", warning, ".\n"]));

@@ -1,4 +1,4 @@
-//! Values, and their differences, as lines that are safe for a terminal.
+//! Values, and their differences, as text.
 
 use std::time::Duration;
 
@@ -16,20 +16,51 @@ pub(super) struct Values {
     pub shows_secrets: bool,
 }
 
+/// How a text stands for a value.
+#[derive(Clone, Copy, PartialEq, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Form {
+    Text,
+    /// As in a Go string literal.
+    Escaped,
+    /// A Kubernetes object as JSON.
+    Decoded,
+    /// The text says why the value is not shown.
+    Withheld,
+}
+
+/// The value itself if it is text. No screen can show other control characters.
+pub(super) fn stored(value: &[u8]) -> (Form, String) {
+    let is_invisible = |character: char| character.is_control() && !matches!(character, '\t' | '\n' | '\r');
+    match std::str::from_utf8(value) {
+        Ok(text) if !text.contains(is_invisible) => (Form::Text, text.to_owned()),
+        _ => (Form::Escaped, escape(value)),
+    }
+}
+
 impl Values {
-    pub(super) fn lines(self, kv: &KeyValue) -> Vec<String> {
+    pub(super) fn hides(self, kv: &KeyValue, object: Option<&Object>) -> bool {
+        !self.shows_secrets && kubernetes::is_secret(&kv.key, object)
+    }
+
+    pub(super) fn text(self, kv: &KeyValue) -> (Form, String) {
         let object = Object::read(&kv.value);
-        let hides = !self.shows_secrets && kubernetes::is_secret(&kv.key, object.as_ref());
-        let lines = |text: &str| text.split('\n').map(printable).collect();
-        match (object, kubernetes::encryption_key(&kv.value), std::str::from_utf8(&kv.value)) {
-            (Some(object), ..) if !hides || object.text("/kind") == "Secret" => {
-                lines(&format!("{:#}", object.shown(hides)))
+        let hides = self.hides(kv, object.as_ref());
+        match (object, kubernetes::encryption_key(&kv.value)) {
+            (Some(object), _) if !hides || object.text("/kind") == "Secret" => {
+                (Form::Decoded, format!("{:#}", object.shown(hides)))
             }
-            (_, Some(key), _) => vec![format!("(encrypted at rest under {}, {} bytes)", escape(key), kv.value.len())],
-            _ if hides => vec!["(hidden)".to_owned()],
-            (.., Ok(text)) => lines(text),
-            _ => vec![escape(&kv.value)],
+            (_, Some(key)) => (
+                Form::Withheld,
+                format!("(encrypted at rest under {}, {} bytes)", escape(key), kv.value.len()),
+            ),
+            _ if hides => (Form::Withheld, "(hidden)".to_owned()),
+            _ => stored(&kv.value),
         }
+    }
+
+    pub(super) fn lines(self, kv: &KeyValue) -> Vec<String> {
+        self.text(kv).1.split('\n').map(str::to_owned).collect()
     }
 
     /// Each line begins with `-`, `+`, or a space.
@@ -58,6 +89,14 @@ impl Values {
         }
         shown
     }
+}
+
+/// Escapes what a terminal would act on or hide. A tab stays, because its escape could also be the value's text.
+pub(super) fn for_terminal(lines: &[String]) -> Vec<String> {
+    lines
+        .iter()
+        .map(|line| Vec::from_iter(line.split('\t').map(printable)).join("\t"))
+        .collect()
 }
 
 /// Indents lines, so that no value can pass for a line of the command.

@@ -107,6 +107,8 @@ impl Writer {
         is_ordered: bool,
     ) -> Result<(), Exit> {
         let (mut done, mut max_keys, mut conflicts) = (0, BATCH_KEYS, 0);
+        // Otherwise each key's line shows the progress.
+        let _ticker = self.results.is_some().then(|| etcdutl::Ticker::new("writing"));
         while done < count {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             for at in (done..count).take(max_keys) {

@@ -121,6 +121,27 @@ impl Printer {
         Ok(())
     }
 
+    /// For a command that prints only `simple` and `json`.
+    ///
+    /// # Errors
+    /// Another format is selected.
+    pub(crate) fn is_json(&self) -> Result<bool, Exit> {
+        match self.format {
+            Format::Simple | Format::Json => Ok(self.format == Format::Json),
+            _ => Err(self.unsupported()),
+        }
+    }
+
+    /// Prints the facts as one line of JSON, or else the text.
+    pub(crate) fn line(&self, facts: &serde_json::Value, text: &str) {
+        let line = if self.format == Format::Json {
+            format!("{facts}\n")
+        } else {
+            format!("{text}\n")
+        };
+        out(line.as_bytes());
+    }
+
     pub(crate) fn unsupported(&self) -> Exit {
         Exit::new(UNSUPPORTED, format!("{} not supported as output format", self.format.name()))
     }

@@ -14,10 +14,11 @@ use api::pb::etcdserverpb::*;
 use api::{Code, Error, Status};
 use client::Client;
 use etcdutl::Progress;
+use serde_json::json;
 
-use crate::cluster::{peer_urls, promote_at_any_endpoint, startup_settings};
+use crate::cluster::{assignments, peer_urls, promote_at_any_endpoint, startup_settings};
 use crate::exit::{ERROR, Exit, error_text};
-use crate::print::{self, Format, member_id};
+use crate::print::{self, member_id};
 use crate::settings::Session;
 use crate::{Context, Run};
 
@@ -36,9 +37,7 @@ async fn member_replace(mut context: Context) -> Result<(), Exit> {
     let urls = peer_urls(&context)?;
     let name = Some(context.flags.text("name").to_owned()).filter(|name| !name.is_empty());
     let session = context.connect().await?;
-    if session.printer().format != Format::Simple {
-        return Err(session.printer().unsupported());
-    }
+    session.printer().is_json()?;
     let replacement = Replacement {
         session,
         target,
@@ -158,7 +157,8 @@ impl Replacement {
             )));
         }
         if self.is_dry_run {
-            print_line(&checks::plan(old, new, shares_address.is_some(), name, &self.urls));
+            let plan = checks::plan(old, new, shares_address.is_some(), name, &self.urls);
+            self.session.printer().line(&json!({"step": "planned", "report": plan}), &plan);
             return Ok(());
         }
         let mut old = old.cloned();
@@ -174,15 +174,15 @@ impl Replacement {
                 self.print_startup_settings(&new, name).await?;
             }
             self.promote(new.id).await?;
-            print_line(&format!("Member {} has caught up and is now a voting member.", member_id(new.id)));
+            let text = format!("Member {} has caught up and is now a voting member.", member_id(new.id));
+            report_step(&self.session, "promoted", new.id, &text);
         }
         match &old {
             Some(old) => self.remove(old, Some(new.id)).await?,
-            None => print_line(&format!(
-                "{} is no longer a member; {} has replaced it.",
-                self.target,
-                member_id(new.id)
-            )),
+            None => {
+                let text = format!("{} is no longer a member; {} has replaced it.", self.target, member_id(new.id));
+                report_step(&self.session, "complete", new.id, &text);
+            }
         }
         Ok(())
     }
@@ -239,9 +239,14 @@ impl Replacement {
         for member in members.iter_mut().filter(|member| member.name == name) {
             member.name = format!("{name}-{:x}", member.id);
         }
-        print_line("Start the new member now, with an empty data directory and these settings:");
-        print::out(startup_settings(new, name, &members).as_bytes());
-        print_line("");
+        let settings = startup_settings(new, name, &members);
+        let text = format!(
+            "Start the new member now, with an empty data directory and these settings:\n{}\n",
+            assignments(&settings)
+        );
+        let facts =
+            json!({"step": "added", "id": member_id(new.id), "settings": serde_json::Value::from_iter(settings)});
+        self.session.printer().line(&facts, &text);
         print::to_stderr("If the new member already runs and waits to be added, it joins without a restart.\n");
         Ok(())
     }
@@ -317,10 +322,7 @@ impl Replacement {
                 Err(error) => return Err(error.into()),
             }
         }
-        print_line(&format!(
-            "Removed {}. Its data directory must not be used again.",
-            display_name(old)
-        ));
+        report_removal(&self.session, old);
         Ok(())
     }
 
@@ -339,8 +341,13 @@ impl Replacement {
     }
 }
 
-pub(crate) fn print_line(line: &str) {
-    print::out(format!("{line}\n").as_bytes());
+fn report_step(session: &Session, step: &str, id: u64, text: &str) {
+    session.printer().line(&json!({"step": step, "id": member_id(id)}), text);
+}
+
+fn report_removal(session: &Session, member: &Member) {
+    let text = format!("Removed {}. Its data directory must not be used again.", display_name(member));
+    report_step(session, "removed", member.id, &text);
 }
 
 /// Whether a retry may succeed, because members are starting, catching up or have only just connected.

@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use api::Error;
 use api::pb::etcdserverpb::{Member, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest};
+use compat::strconv::{printable, quote};
+use etcdutl::Ticker;
 
-use super::{RETRY_INTERVAL, display_name, is_transient, print_line};
+use super::{RETRY_INTERVAL, is_transient, report_removal};
+use crate::cluster::find_member;
 use crate::exit::{ERROR, Exit};
-use crate::print::Format;
 use crate::settings::Session;
 use crate::{Context, Run};
 
@@ -18,23 +20,28 @@ pub(crate) const MEMBER_PRUNE: Run = |context| Box::pin(member_prune(context));
 
 async fn member_prune(mut context: Context) -> Result<(), Exit> {
     if context.arguments.is_empty() {
-        return Err(Exit::arguments("give the peer URL of each member to remove"));
+        return Err(Exit::arguments("give the peer URL, name or ID of each member to remove"));
     }
-    let urls: Vec<String> = (0..context.arguments.len()).map(|at| context.text(at)).collect::<Result<_, _>>()?;
-    if let Some(other) = urls.iter().find(|url| !url.contains("://")) {
-        return Err(Exit::arguments(format!("{} is not a peer URL", compat::strconv::quote(other))));
-    }
+    let words: Vec<String> = (0..context.arguments.len()).map(|at| context.text(at)).collect::<Result<_, _>>()?;
+    let (mut urls, names): (Vec<_>, Vec<_>) = words.into_iter().partition(|word| word.contains("://"));
     let min_voters = context.flags.uint("min-voters");
     let session = context.connect().await?;
-    if session.printer().format != Format::Simple {
-        return Err(session.printer().unsupported());
+    session.printer().is_json()?;
+    for name in names {
+        let list = session
+            .timed_client()
+            .member_list(&MemberListRequest { linearizable: true })
+            .await?;
+        let unknown = || Exit::arguments(format!("{} is not a peer URL, nor a member's name or ID", quote(&name)));
+        urls.extend(find_member(&list.members, &name)?.ok_or_else(unknown)?.peer_ur_ls.clone());
     }
+    let _ticker = Ticker::new("removing members");
     let removed = prune(&session, &urls, min_voters).await?;
     for url in urls.iter().filter(|url| !removed.contains(url)) {
-        print_line(&format!(
-            "Skipped {}: no member has that peer URL.",
-            compat::strconv::printable(url)
-        ));
+        let text = format!("Skipped {}: no member has that peer URL.", printable(url));
+        session
+            .printer()
+            .line(&serde_json::json!({"step": "skipped", "peerUrl": url}), &text);
     }
     Ok(())
 }
@@ -126,10 +133,7 @@ async fn remove_one(session: &Session, urls: &[String], min_voters: u64) -> Resu
     };
     match result.await {
         Err(error) if !error.is(Error::MemberNotFound) => return Ok(Step::Failed(error)),
-        _ => print_line(&format!(
-            "Removed {}. Its data directory must not be used again.",
-            display_name(member)
-        )),
+        _ => report_removal(session, member),
     }
     Ok(Step::Removed {
         peer_urls: member.peer_ur_ls.clone(),

@@ -5,7 +5,7 @@
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
-use ::backup::{MARK_RESOLUTION, Mark, Relation, SnapshotObject};
+use ::backup::{MARK_RESOLUTION, Mark, Relation, SnapshotObject, Target};
 use api::Revision;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
@@ -37,8 +37,6 @@ pub struct Query<'q> {
     /// The revisions after the first, through the second.
     pub after: i64,
     pub through: i64,
-    /// Whether to look up [`Change::before`].
-    pub wants_before: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -49,7 +47,7 @@ pub struct Change {
     pub key: Bytes,
     /// `None` for a deletion.
     pub after: Option<KeyValue>,
-    /// `None` for a creation, and if it was not wanted or is compacted.
+    /// `None` for a creation, and if it is compacted.
     pub before: Option<KeyValue>,
 }
 
@@ -107,7 +105,8 @@ impl Archive {
     /// # Errors
     /// The target cannot be listed, or has no such history.
     pub fn open(url: &str, cluster: Option<u64>, logger: Logger) -> Result<Archive, Failure> {
-        let catalog = Catalog::open(super::open(url, logger)?)?;
+        // The cluster may have all that is needed, so a store that is down must not take minutes to tell.
+        let catalog = Catalog::open(super::checked(Target::open(url), logger)?.read_only())?;
         let last = cluster.map_or_else(|| catalog.select(Until::Newest), |cluster| catalog.select_cluster(cluster))?;
         if let Some(denial) = denial(&last) {
             return Err(failed(denial));
@@ -331,10 +330,11 @@ impl Walk<'_> {
             let mut result = Ok(());
             let scanned = store.backend().view().scan(Bucket::Key, &from, &to, &mut |at, stored| {
                 let key = Kv::parse(stored).map(|kv| kv.key).unwrap_or_default();
-                let Some(at) = RevisionKey::parse(at).filter(|_| !key.is_empty() && (self.query.selects)(key)) else {
+                let is_selected = !key.is_empty() && (self.query.selects)(key);
+                let (Some(at), true) = (RevisionKey::parse(at), is_selected) else {
                     return ControlFlow::Continue(());
                 };
-                match change(store, at, stored, self.query.wants_before) {
+                match change(store, at, stored) {
                     Ok(change) => self.has_ended = (self.visit)(Change { time, ..change }).is_break(),
                     Err(error) => result = Err(failed(error)),
                 }
@@ -356,14 +356,14 @@ impl Walk<'_> {
     }
 }
 
-fn change(store: &mvcc::Store, at: RevisionKey, stored: &[u8], wants_before: bool) -> Result<Change, mvcc::MvccError> {
+fn change(store: &mvcc::Store, at: RevisionKey, stored: &[u8]) -> Result<Change, mvcc::MvccError> {
     let (kv, revision) = (mvcc::kv::message(&Bytes::copy_from_slice(stored))?, at.revision.main);
     let earlier = RangeRequest {
         key: kv.key.clone(),
         revision: revision - 1,
         ..RangeRequest::default()
     };
-    let before = match wants_before && earlier.revision >= store.compact_revision() {
+    let before = match earlier.revision >= store.compact_revision() {
         true => store.range(&earlier)?.into_message()?.kvs.pop(),
         false => None,
     };

@@ -39,7 +39,6 @@ pub fn backup_changes(url: &str, filter: &Changes<'_>, format: Format, logger: L
         selects: &|key| key == filter.key || filter.is_prefix && key.starts_with(filter.key),
         after: filter.since.map_or(0, |since| archive.revision_before(since)),
         through: i64::MAX,
-        wants_before: false,
     };
     let mut rows = Vec::new();
     let period = archive.changes(query, &mut |change| {

@@ -104,11 +104,11 @@ impl Reached {
 
 /// Opens a backup's URL for reading, and reports the parts that have no effect.
 pub(crate) fn open(url: &str, logger: Logger) -> Result<Target, Failure> {
-    open_to_change(url, logger).map(Target::read_only)
+    checked(Target::open_with_long_retries(url), logger).map(Target::read_only)
 }
 
-fn open_to_change(url: &str, logger: Logger) -> Result<Target, Failure> {
-    let target = Target::open_with_long_retries(url).map_err(Failure::arguments)?;
+fn checked(opened: Result<Target, String>, logger: Logger) -> Result<Target, Failure> {
+    let target = opened.map_err(Failure::arguments)?;
     for warning in target.warnings() {
         logger(Level::Warn, "part of the backup's URL has no effect", &[field("problem", warning)]);
     }

@@ -1,16 +1,16 @@
 //! `backup retire`: deletes one history.
 
-use backup::History;
+use backup::{History, Target};
 use compat::sizes;
 
 use crate::{Failure, log};
 
-/// Returns the report for the operator.
+/// Returns the bytes that it has deleted, and the report for the operator.
 ///
 /// # Errors
 /// The URL names no history, or one that must stay.
-pub(crate) fn retire(url: &str) -> Result<String, Failure> {
-    let target = super::open_to_change(url, log::log_line)?;
+pub(crate) fn retire(url: &str) -> Result<(u64, String), Failure> {
+    let target = super::checked(Target::open_with_long_retries(url), log::log_line)?;
     let Some(name) = target.history() else {
         return Err(
             Failure::arguments("the URL must end with a history's name").advise("etcdutl backup list shows them")
@@ -20,7 +20,7 @@ pub(crate) fn retire(url: &str) -> Result<String, Failure> {
     let failed = |error| Failure::new(format!("{target}: {error}"));
     let histories = History::list_all(&target).map_err(failed)?;
     let Some(history) = histories.iter().find(|history| history.name == name) else {
-        return Ok(format!("{target} has no history {name}.\n"));
+        return Ok((0, format!("{target} has no history {name}.\n")));
     };
     let has_other = histories.iter().any(|other| other.name != name && other.restorable().is_some());
     if history.restorable().is_some() && !has_other {
@@ -28,5 +28,8 @@ pub(crate) fn retire(url: &str) -> Result<String, Failure> {
             .advise("Nothing was deleted. Wait until the current cluster's first snapshot is complete"));
     }
     history.delete(&target).map_err(failed)?;
-    Ok(format!("Deleted the history {name} ({}).\n", sizes::text(history.bytes)))
+    Ok((
+        history.bytes,
+        format!("Deleted the history {name} ({}).\n", sizes::text(history.bytes)),
+    ))
 }

@@ -11,7 +11,7 @@ use compat::duration::GoDuration;
 use compat::gojson;
 use compat::zap::{Level, field};
 
-use super::{Run, disk};
+use super::{Run, disk, report};
 use crate::backup::{self, Changes, Until};
 use crate::print::Format;
 use crate::restore::{Restore, restore_backup};
@@ -20,7 +20,7 @@ use crate::{Failure, log};
 /// A history with a write this recent may belong to a running cluster.
 const RECENT: Duration = Duration::from_secs(60);
 
-pub(crate) const IDENTITY: Flag = Flag::new(
+pub const IDENTITY: Flag = Flag::new(
     "identity",
     Kind::List,
     "",
@@ -36,7 +36,7 @@ pub(crate) const TO_TIME: Flag = Flag::new(
     "to-time",
     Kind::Text,
     "",
-    "Backups only: restore to this time, such as 2026-12-18T08:00:00Z",
+    "Backups only: restore to this time, such as 2026-12-18T08:00:00Z, or to a duration ago, such as 3h or 2d",
 );
 pub(crate) const TO_INDEX: Flag = Flag::new(
     "to-index",
@@ -120,8 +120,8 @@ pub(crate) const BACKUP: Command<Run> = Command {
 /// The restore point that the `--to-*` flags select.
 pub(crate) fn until(flags: &Values) -> Result<Until, Failure> {
     // An empty time is an unset shell variable, not a request for the newest state.
-    let time = flags.given("to-time").then(|| flags.text("to-time"));
-    match (flags.int("to-revision"), flags.uint("to-index"), time) {
+    let to_time = flags.given("to-time").then(|| flags.text("to-time"));
+    match (flags.int("to-revision"), flags.uint("to-index"), to_time) {
         (0, 0, None) if flags.given("to-index") => Err(Failure::arguments("--to-index=0: there is no such index")),
         (0, 0, None) => {
             if flags.given("to-revision") {
@@ -131,11 +131,7 @@ pub(crate) fn until(flags: &Values) -> Result<Until, Failure> {
         }
         (revision, 0, None | Some("")) if revision > 0 => Ok(Until::Revision(revision)),
         (0, index, None) => Ok(Until::Index(index)),
-        (0, 0, Some(time)) => Moment::read_millis(time).map(Until::Time).ok_or_else(|| {
-            let text =
-                format!("--to-time={time:?}: give a time with its zone: 2026-12-18T08:00:00Z or ...T10:00:00+02:00");
-            Failure::arguments(text)
-        }),
+        (0, 0, Some(text)) => time("to-time", text).map(Until::Time),
         (revision, 0, None) => Err(Failure::arguments(format!("--to-revision={revision}: there is no such revision"))),
         _ => Err(Failure::arguments("--to-revision, --to-time and --to-index: give one of them")),
     }
@@ -195,8 +191,9 @@ fn run_unknown(_: &[OsString], _: &Values) -> Result<String, Failure> {
     )
 }
 
-fn run_retire(arguments: &[OsString], _: &Values) -> Result<String, Failure> {
-    backup::retire(&arguments[0].to_string_lossy())
+fn run_retire(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let (deleted, text) = backup::retire(&arguments[0].to_string_lossy())?;
+    Ok(report(flags, serde_json::json!({"deletedBytes": deleted}), text))
 }
 
 fn run_list(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
@@ -243,7 +240,10 @@ fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure
     let filter = Changes {
         key: arguments[1].as_bytes(),
         is_prefix: flags.flag("prefix"),
-        since: since(flags.text("since"))?,
+        since: match flags.text("since") {
+            "" => None,
+            text => Some(time("since", text)?),
+        },
     };
     backup::backup_changes(&url(&arguments[0], flags), &filter, format, log::log_line)
 }
@@ -263,13 +263,13 @@ pub fn time_or_duration(text: &str) -> Option<u64> {
     Moment::read_millis(text).or_else(|| millis_ago(GoDuration::parse_with_days(text).ok()?.to_std()))
 }
 
-fn since(text: &str) -> Result<Option<u64>, Failure> {
-    match time_or_duration(text) {
-        None if !text.is_empty() => Err(Failure::arguments(format!(
-            "--since={text:?}: expected a duration such as 3h or 2d, or a time such as 2026-12-18T08:00:00Z"
-        ))),
-        since => Ok(since),
-    }
+fn time(flag: &str, text: &str) -> Result<u64, Failure> {
+    time_or_duration(text).ok_or_else(|| {
+        Failure::arguments(format!(
+            "--{flag}={text:?}: give a time with its zone, such as 2026-12-18T08:00:00Z or ...T10:00:00+02:00, or a \
+             duration such as 3h or 2d"
+        ))
+    })
 }
 
 fn run_export(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {

@@ -9,7 +9,7 @@ use compat::strconv::quote;
 use compat::table::{self, Style};
 use compat::{gojson, output};
 
-use super::Run;
+use super::{Run, report};
 use crate::Failure;
 use crate::cluster::description::{self, ADMIN, Client, Description, FORMAT, Generations};
 use crate::cluster::{CA_DAYS, Directory, ExistingCa, Expiry, OWN_URLS, Role, rebuild, steps, unix_now};
@@ -73,7 +73,7 @@ Example: etcdutl cluster init etcd1=192.168.1.11 etcd2=192.168.1.12 etcd3=192.16
                 PEER_CA_CERT,
                 PEER_CA_KEY,
             ],
-            run: Some(run_init),
+            run: Some(|arguments, flags| described(flags, "output", run_init(arguments, flags)?)),
             ..Command::new("init <name=address>...", "Writes the certificates and settings of a new cluster")
         },
         Command {
@@ -83,19 +83,19 @@ Example: etcdutl cluster init etcd1=192.168.1.11 etcd2=192.168.1.12 etcd3=192.16
                 Flag::new("san", Kind::List, "", "A further DNS name or IP address for its certificates (repeatable)"),
                 Flag::new("zone", Kind::List, "", "The host's failure domain"),
             ],
-            run: Some(run_add_host),
+            run: Some(|arguments, flags| described(flags, "dir", run_add_host(arguments, flags)?)),
             ..Command::new("add-host <name=address>", "Writes the files of a host that joins the running cluster")
         },
         Command {
             arguments: Arguments::Exactly(1),
             flags: &[DIR],
-            run: Some(run_remove_host),
+            run: Some(|arguments, flags| described(flags, "dir", run_remove_host(arguments, flags)?)),
             ..Command::new("remove-host <name>", "Omits a removed member from the files that are written later")
         },
         Command {
             arguments: Arguments::Exactly(1),
             flags: &[DIR],
-            run: Some(run_move_host),
+            run: Some(|arguments, flags| described(flags, "dir", run_move_host(arguments, flags)?)),
             ..Command::new("move-host <name=address>", "Gives a host another address")
         },
         Command {
@@ -107,13 +107,13 @@ For the names kube-apiserver and prometheus, it also prints that program's setti
                 DIR,
                 Flag::new("no-common-name", Kind::Bool, "false", "Omit the common name, for a proxy or a client of the JSON API"),
             ],
-            run: Some(run_add_client),
+            run: Some(|arguments, flags| described(flags, "dir", run_add_client(arguments, flags)?)),
             ..Command::new("add-client <name>", "Issues a client certificate")
         },
         Command {
             arguments: Arguments::Exactly(1),
             flags: &[DIR],
-            run: Some(run_remove_client),
+            run: Some(|arguments, flags| described(flags, "dir", run_remove_client(arguments, flags)?)),
             ..Command::new("remove-client <name>", "Revokes a client's certificates, and omits it from later renewals")
         },
         Command {
@@ -121,7 +121,7 @@ For the names kube-apiserver and prometheus, it also prints that program's setti
 
 The old CA keys are not needed: the command begins a CA rotation, and prints the remaining steps.",
             flags: &[OUTPUT, DAYS, CA_CERT, CA_KEY, PEER_CA_CERT, PEER_CA_KEY],
-            run: Some(run_rebuild),
+            run: Some(|arguments, flags| described(flags, "output", run_rebuild(arguments, flags)?)),
             ..Command::new("rebuild <directory>...", "Replaces a lost directory from the files on the hosts")
         },
         Command {
@@ -136,7 +136,7 @@ The old CA keys are not needed: the command begins a CA rotation, and prints the
                 SAN,
                 Flag::new("days", Kind::Uint, "0", "Lifetime of these and all later certificates, in days; 0 keeps it"),
             ],
-            run: Some(run_renew),
+            run: Some(|arguments, flags| described(flags, "dir", run_renew(arguments, flags)?)),
             ..Command::new("renew [name]...", "Renews the certificates of these hosts and clients, or of all, and applies settings.conf")
         },
         Command {
@@ -158,7 +158,7 @@ After a leak, cutover replaces both CAs and all keys at once. Clients fail until
                 PEER_CA_CERT,
                 PEER_CA_KEY,
             ],
-            run: Some(run_rotate_ca),
+            run: Some(|arguments, flags| described(flags, "dir", run_rotate_ca(arguments, flags)?)),
             ..Command::new("rotate-ca <trust|switch|finish|cutover>", "Replaces the CAs, in three steps or at once")
         },
     ],
@@ -178,6 +178,17 @@ fn directory_flag<'f>(flags: &'f Values, name: &str) -> Result<&'f Path, Failure
 
 fn open(flags: &Values) -> Result<Directory, Failure> {
     Directory::open(directory_flag(flags, "dir")?)
+}
+
+/// As JSON, a report also lists what the directory in this flag now holds.
+fn described(flags: &Values, flag: &str, text: String) -> Result<String, Failure> {
+    let Description { hosts, clients, .. } = &Directory::open(directory_flag(flags, flag)?)?.description;
+    let facts = serde_json::json!({
+        "directory": flags.text(flag),
+        "hosts": Vec::from_iter(hosts.iter().map(|host| &host.name)),
+        "clients": Vec::from_iter(clients.iter().map(|client| &client.name)),
+    });
+    Ok(report(flags, facts, text))
 }
 
 fn warn(warning: &str) {

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use api::ClusterId;
 use compat::cobra::{Command, Flag, Kind, Values};
+use serde_json::json;
 
 use super::backups::{self, IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
-use super::{Run, disk, path};
+use super::{Run, disk, path, report};
 use crate::in_place::{self, Data, Rejoin, Sources};
 use crate::recover::{self, Recover, RecoverOptions};
 use crate::{Failure, Until, log};
@@ -206,6 +207,10 @@ fn data(flags: &Values) -> Result<Data, Failure> {
             Ok(Data::Backup {
                 url,
                 until,
+                asked: match until {
+                    Until::Time(_) => flags.text("to-time").to_owned(),
+                    _ => until.to_string(),
+                },
                 discards_newer,
             })
         }
@@ -222,7 +227,9 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
             &["from-backup", "bump-revision"],
         ];
         reject(flags, &others.concat(), "cannot be combined with --undo")?;
-        return in_place::undo(&disk(), &sources(arguments, flags), cluster_id(flags, "undo")?);
+        let cluster = cluster_id(flags, "undo")?;
+        let text = in_place::undo(&disk(), &sources(arguments, flags), cluster)?;
+        return Ok(report(flags, json!({"undoneClusterId": cluster.to_string()}), text));
     }
     let request = Recover {
         // Drops a trailing slash, so that a suffix can be appended to the name.
@@ -247,7 +254,16 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
             "cannot be combined with --in-place, which reads the member's settings",
         )?;
         let sources = sources(arguments, flags);
-        return in_place::recover(&disk(), &sources, &data(flags)?, (request, options), log::log_line);
+        let (cluster, text) = in_place::recover(&disk(), &sources, &data(flags)?, (request, options), log::log_line)?;
+        // A repeated command has only the stored text.
+        let rejoin = text
+            .lines()
+            .find_map(|line| line.strip_prefix("  ").filter(|it| it.contains("etcdutl rejoin")));
+        return Ok(report(
+            flags,
+            json!({"clusterId": cluster.to_string(), "rejoinCommand": rejoin}),
+            text,
+        ));
     }
     if !flags.given("data-dir") {
         return Err(Failure::new("required flag(s) \"data-dir\" not set")
@@ -258,13 +274,12 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         let text = format!("unexpected argument {extra:?}: give further data directories with --compare");
         return Err(Failure::arguments(text));
     }
-    match data(flags)? {
-        Data::Backup { url, .. } => {
-            let built = recover::from_backup::recover(&disk(), &request, &options, &url, log::log_line)?;
-            Ok(built.with_steps())
-        }
-        _ => recover::recover(&disk(), &request, &options, log::log_line),
-    }
+    let built = match data(flags)? {
+        Data::Backup { url, .. } => recover::from_backup::recover(&disk(), &request, &options, &url, log::log_line),
+        _ => recover::from_directories(&disk(), &request, &options, log::log_line),
+    }?;
+    let facts = json!({"name": built.own.name, "reachedRevision": built.point.revision});
+    Ok(report(flags, facts, built.with_steps()))
 }
 
 fn run_rejoin(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
@@ -283,5 +298,6 @@ fn run_rejoin(arguments: &[OsString], flags: &Values) -> Result<String, Failure>
         peer_urls: flags.list("peer-urls").to_vec(),
         recovered_to,
     };
-    in_place::rejoin(&disk(), &sources(arguments, flags), &request)
+    let text = in_place::rejoin(&disk(), &sources(arguments, flags), &request)?;
+    Ok(report(flags, json!({"clusterId": request.cluster.to_string()}), text))
 }

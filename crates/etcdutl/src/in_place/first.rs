@@ -35,6 +35,8 @@ pub(crate) enum Data {
     Backup {
         url: String,
         until: Until,
+        /// The point in the operator's words, because a duration means another time at each repetition.
+        asked: String,
         /// The operator gives up what only this host has.
         discards_newer: bool,
     },
@@ -49,7 +51,7 @@ struct Staged {
     point: Option<Point>,
 }
 
-/// Returns the report for the operator. Of `request`, the directory is ignored.
+/// Returns the new cluster, and the report for the operator. Of `request`, the directory is ignored.
 ///
 /// # Errors
 /// As [`recover::recover`], or the member is running. Its files are then unchanged, or the next command continues.
@@ -59,7 +61,7 @@ pub(crate) fn recover(
     data: &Data,
     (request, options): (Recover, RecoverOptions),
     logger: Logger,
-) -> Result<String, Failure> {
+) -> Result<(ClusterId, String), Failure> {
     let mut settings = Settings::read(sources)?;
     let host = Host::open(disk, &mut settings)?;
     let (settings, config) = (host.settings, &host.settings.member);
@@ -83,7 +85,7 @@ pub(crate) fn recover(
         .is_ok_and(|found| found.is_intact() && found.overview.log.last.term <= 1);
     let is_same = |record: &&Record| Some(ClusterId(record.cluster)) == host.cluster() && record.request == asked;
     if is_unstarted && let Some(earlier) = records.iter().find(is_same) {
-        return Ok(format!("{REPEATED}{}", earlier.report));
+        return Ok((ClusterId(earlier.cluster), format!("{REPEATED}{}", earlier.report)));
     }
     let in_place = InPlace {
         name: config.name.clone(),
@@ -137,11 +139,22 @@ pub(crate) fn recover(
 /// Stands for the data that a command asks for. `newest` is the history whose end that is.
 fn checksum(data: &Data, newest: Option<&History>, request: &Recover) -> u32 {
     let end = newest.map(|history| (history.name, history.tip()));
-    let file = match data {
-        Data::Snapshot { path, .. } => path.metadata().ok().map(|found| (found.len(), found.modified().ok())),
-        _ => None,
+    let source = match data {
+        Data::Directories => String::new(),
+        Data::Snapshot { path, .. } => {
+            format!(
+                "{data:?} {:?}",
+                path.metadata().ok().map(|found| (found.len(), found.modified().ok()))
+            )
+        }
+        Data::Backup {
+            url,
+            asked,
+            discards_newer,
+            ..
+        } => format!("{url} {asked} {discards_newer} {end:?}"),
     };
-    crc32c::crc32c(format!("{data:?} {file:?} {end:?} {:?} {}", request.compare, request.bump_revision).as_bytes())
+    crc32c::crc32c(format!("{source} {:?} {}", request.compare, request.bump_revision).as_bytes())
 }
 
 /// The recovered member gets its name and addresses from the settings, so they must be complete. Returns any warning.
@@ -302,7 +315,7 @@ impl Host<'_> {
         urls.into_iter().map(member).collect()
     }
 
-    fn invite(&self, mut staged: Staged, request: u32) -> Result<String, Failure> {
+    fn invite(&self, mut staged: Staged, request: u32) -> Result<(ClusterId, String), Failure> {
         let (config, cluster) = (&self.settings.member, self.staged_owner()?.cluster);
         staged.others.extend(self.still_invited(&staged.others));
         let others = staged.others.iter().flat_map(|member| &member.peer_urls);
@@ -324,7 +337,7 @@ impl Host<'_> {
             request,
             ..Record::default()
         };
-        self.install(record, |kept| {
+        let report = self.install(record, |kept| {
             format!(
                 "{}\nRecovered {} in {}, as cluster {cluster} at revision {revision}. {kept}\n{}\n{rejoin}To undo the \
                  recovery, stop all members, and run `{}{}` on each host{}.\n",
@@ -340,7 +353,8 @@ impl Host<'_> {
                     ", followed by -- and that member's flags"
                 }
             )
-        })
+        })?;
+        Ok((cluster, report))
     }
 
     fn rejoin_advice(&self, staged: &Staged, cluster: ClusterId, peer_urls: &[String]) -> String {

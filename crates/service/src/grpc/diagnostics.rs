@@ -117,8 +117,10 @@ pub(super) fn record_refusal(node: &Node, method: Method, request: &[u8], caller
             compare_failed: false,
             is_error: true,
         };
-        let client = node.diagnostics.traffic_client(caller);
-        exchange.operations(|key, counts| node.recorder.traffic.count(key, &client, counts));
+        if !exchange.is_probe() {
+            let client = node.diagnostics.traffic_client(caller);
+            exchange.operations(|key, counts| node.recorder.traffic.count(key, &client, counts));
+        }
     }
 }
 
@@ -163,6 +165,9 @@ pub(super) fn record(
     address: Option<SocketAddr>,
     took: Duration,
 ) {
+    if exchange.is_probe() {
+        return;
+    }
     let recorder = &node.recorder;
     exchange.operations(|key, counts| recorder.traffic.count(key, client, counts));
     recorder

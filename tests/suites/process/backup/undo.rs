@@ -120,6 +120,66 @@ fn the_readme_shows_real_output() {
 }
 
 #[test]
+fn on_a_terminal_an_undo_writes_only_after_a_yes() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    shell.ok(r"etcdctl put k $'C:\temp'; etcdctl put k 'C:\temp'");
+    for (answer, value) in [("", r"C:\temp"), ("no", r"C:\temp"), ("y", "C:\temp")] {
+        let output = shell.ok(&format!("echo {answer} | script -qec 'etcdctl undo k' /dev/null"));
+        assert!(
+            output.contains("- C:\\temp\r\n    + C:\temp\r\n") && output.contains("[y/N]"),
+            "{output}"
+        );
+        assert_eq!(shell.value("k"), value);
+    }
+}
+
+#[test]
+fn long_work_shows_progress_only_on_a_terminal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _dir) = member_without_backup();
+    let (shell, dir) = (Shell(&member), dir.path().display());
+    // The examination takes two seconds.
+    shell.run(&format!("script -qc 'etcdctl doctor' {dir}/screen; etcdctl doctor &>{dir}/file"));
+    let [screen, file] = ["screen", "file"].map(|name| fs::read_to_string(format!("{dir}/{name}")).unwrap());
+    assert!(
+        screen.contains("\r\x1b[Kexamining the cluster: ") && screen.contains(" s\r\x1b[K"),
+        "{screen}"
+    );
+    assert!(file.contains("voter") && !file.contains('\x1b'), "{file}");
+}
+
+#[test]
+fn a_plan_counts_the_many_keys_that_it_leaves() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    let plan = shell.ok("for n in $(seq 13); do etcdctl put k$n 1; done; etcdctl undo --prefix k --to=1");
+    assert!(plan.matches("keep (").count() == 11 && plan.contains(" 3 more keys"), "{plan}");
+}
+
+#[tokio::test]
+async fn a_user_other_than_root_can_name_the_backup() {
+    let fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let (shell, url) = (Shell(&member), &fixture.url);
+    shell.ok("etcdctl put a 1; etcdctl put a 2");
+    back_up(&member).await;
+    shell.compact();
+    shell.ok(
+        "etcdctl user add root:secret; etcdctl user grant-role root root; etcdctl user add u:secret
+         etcdctl role add r; etcdctl role grant-permission r read a; etcdctl user grant-role u r; etcdctl auth enable",
+    );
+    let count = |flags: &str| {
+        shell.json(&format!("etcdctl --user=u:secret history a {flags}"))["changes"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    assert_eq!([count(""), count(&format!("--backup={url}"))], [0, 2]);
+}
+
+#[test]
 fn later_and_leased_keys_change_only_on_request_and_no_lease_is_dropped() {
     let (member, _dir) = member_without_backup();
     let shell = Shell(&member);
@@ -213,6 +273,7 @@ async fn a_namespace_returns_from_the_backup_to_before_its_deletion_began() {
     );
     shell.fails(&format!("{undo} --to={}", before + 1), "choose an earlier point");
     shell.fails(undo, "which no current value of /registry/secrets/ uses");
+    shell.ok(&format!("{undo} --allow-unused-encryption-key --controllers-stopped"));
     shell.ok("etcdctl put /registry/secrets/other/tls2 k8s:enc:aescbc:v1:old:...");
     shell.fails(undo, "then add --controllers-stopped");
     let plan = shell.json(&format!("{undo} --controllers-stopped"));
@@ -328,27 +389,59 @@ fn a_history_fails_if_its_member_dies() {
     assert!(!String::from_utf8(output.stdout).unwrap().contains("This covers"));
 }
 
-/// Each change: its revision, its key, and the value unless it is a deletion.
+#[derive(Clone, Debug, PartialEq)]
+struct Stored {
+    value: String,
+    lease: i64,
+}
+
 #[derive(Default)]
-struct Model(Vec<(i64, String, Option<String>)>);
+struct Model {
+    /// Each has its revision, its key, and what it stores unless it is a deletion.
+    changes: Vec<(i64, String, Option<Stored>)>,
+    /// The one that exists, or 0.
+    lease: i64,
+}
 
 impl Model {
-    fn state(&self, revision: i64) -> BTreeMap<&str, &str> {
-        let changes = self.0.iter().filter(|change| change.0 <= revision);
-        let last = BTreeMap::from_iter(changes.map(|(_, key, value)| (&**key, value.as_deref())));
+    fn state(&self, revision: i64) -> BTreeMap<&str, &Stored> {
+        let changes = self.changes.iter().filter(|change| change.0 <= revision);
+        let last = BTreeMap::from_iter(changes.map(|(_, key, value)| (&**key, value.as_ref())));
         last.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+    }
+
+    fn delete(&mut self, revision: i64, selects: impl Fn(&str, &Stored) -> bool) {
+        let keys = self.state(i64::MAX).into_iter().filter(|(key, stored)| selects(key, stored));
+        self.changes
+            .extend(Vec::from_iter(keys.map(|(key, _)| (revision, key.to_owned(), None))));
     }
 
     fn change(&mut self, shell: &Shell<'_>, rng: &mut SplitMix) {
         let (key, value) = (format!("m/{}/{}", rng.below(2), rng.below(3)), rng.below(1 << 30).to_string());
         let revision = |line: String| shell.json(&line)["header"]["revision"].as_i64().unwrap();
-        if rng.below(4) > 0 {
-            self.0.push((revision(format!("etcdctl put {key} {value}")), key, Some(value)));
-        } else {
-            let (prefix, revision) = (&key[..4], revision(format!("etcdctl del --prefix {}", &key[..4])));
-            let keys = self.state(i64::MAX).into_keys().filter(|key| key.starts_with(prefix));
-            self.0.extend(Vec::from_iter(keys.map(|key| (revision, key.to_owned(), None))));
+        match rng.below(8) {
+            0 => self.delete(revision(format!("etcdctl del --prefix {}", &key[..4])), |it, _| it[..4] == key[..4]),
+            1 if self.lease != 0 => {
+                let lease = std::mem::take(&mut self.lease);
+                self.delete(revision(format!("etcdctl lease revoke {lease:x}")), |_, stored| {
+                    stored.lease == lease
+                });
+            }
+            choice => {
+                if self.lease == 0 {
+                    self.lease = shell.json("etcdctl lease grant 100000")["ID"].as_i64().unwrap();
+                }
+                let lease = if choice < 4 { self.lease } else { 0 };
+                let revision = revision(format!("etcdctl put {key} {value} --lease={lease:x}"));
+                self.changes.push((revision, key, Some(Stored { value, lease })));
+            }
         }
+    }
+
+    fn check_state(&self, shell: &Shell<'_>) {
+        let kvs = shell.json("etcdctl get --prefix m/")["kvs"].take();
+        let leases = kvs.as_array().into_iter().flatten().map(|kv| kv["lease"].as_i64().unwrap_or(0));
+        assert!(leases.eq(self.state(i64::MAX).values().map(|stored| stored.lease)), "{kvs}");
     }
 
     fn check_history(&self, shell: &Shell<'_>, since: i64, options: &str) {
@@ -370,32 +463,49 @@ impl Model {
             .unwrap()
             .iter()
             .map(|it| json!([it["revision"], it["key"], (it["operation"] != "delete").then(|| &it["value"][0])]));
-        let expected = self.0.iter().filter(|change| change.0 >= since).map(|change| json!(change));
+        let expected = self.changes.iter().filter(|change| change.0 >= since);
+        let expected =
+            expected.map(|(revision, key, stored)| json!([revision, key, stored.as_ref().map(|it| &it.value)]));
         assert_eq!(Value::from_iter(listed), Value::from_iter(expected));
     }
 
-    /// Another client writes between the plan and its confirmation.
+    /// Another client writes between the plan and its confirmation, and the first attempt is killed.
     fn check_undo(&mut self, shell: &Shell<'_>, rng: &mut SplitMix, to: i64, options: &str) {
-        let plan = shell.json(&format!("etcdctl undo --prefix m/ --delete-later --to={to} {options}"));
-        let seen = plan["planRevision"].as_i64().unwrap();
+        let recreates = rng.below(2) == 0;
+        let flags = format!("--delete-later --recreate-leased={recreates} --to={to} {options}");
+        let plan = shell.json(&format!("etcdctl undo --prefix m/ {flags}"));
+        let (seen, command) = (plan["planRevision"].as_i64().unwrap(), plan["command"].as_str().unwrap());
         self.change(shell, rng);
         let changed = shell.revision();
+        shell.run(&format!("timeout -s KILL 0.{:03} {command}", 1 + rng.below(60)));
         // The second run is a supervisor's retry.
         for _ in 0..2 {
-            shell.run(plan["command"].as_str().unwrap());
+            shell.run(command);
         }
         let (then, planned, now) = (self.state(to), self.state(seen), self.state(changed));
-        let keys = std::collections::BTreeSet::from_iter(then.keys().chain(planned.keys()));
-        let differing = Vec::from_iter(keys.into_iter().filter(|key| then.get(*key) != planned.get(*key)));
+        let keys = std::collections::BTreeSet::from_iter(then.keys().chain(planned.keys()).copied());
+        let value = |stored: Option<&&Stored>| stored.map(|it| it.value.clone());
+        let differing = Vec::from_iter(keys.into_iter().filter(|key| value(then.get(key)) != value(planned.get(key))));
         assert_eq!(plan["steps"].as_array().unwrap().len(), differing.len());
-        let untouched = differing.into_iter().filter(|key| planned.get(*key) == now.get(*key));
-        let mut writes = Vec::from_iter(
-            untouched.map(|key| (changed + 1, (*key).to_owned(), then.get(key).map(|it| (*it).to_owned()))),
-        );
+        let write = |key: &str| {
+            let Some(then) = then.get(key) else { return Some(None) };
+            let lease = match planned.get(key).map_or(0, |it| it.lease) {
+                0 if then.lease == 0 || recreates && then.lease == self.lease => then.lease,
+                0 => return None,
+                held => held,
+            };
+            Some(Some(Stored {
+                lease,
+                value: then.value.clone(),
+            }))
+        };
+        let untouched = differing.into_iter().filter(|key| planned.get(key) == now.get(key));
+        let mut writes = Vec::from_iter(untouched.filter_map(|key| Some((changed + 1, key.to_owned(), write(key)?))));
         assert_eq!(shell.revision(), changed + i64::from(!writes.is_empty()));
         // The order within the transaction is the plan's.
         writes.sort_by_key(|write| plan["steps"].as_array().unwrap().iter().position(|step| step["key"] == write.1));
-        self.0.extend(writes);
+        self.changes.extend(writes);
+        self.check_state(shell);
         self.check_history(shell, changed.min(seen + 1), options);
     }
 }
@@ -403,7 +513,7 @@ impl Model {
 #[tokio::test]
 async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_encryption() {
     use age::secrecy::ExposeSecret as _;
-    for seed in 1..=2 {
+    for seed in 1..=std::env::var("QUORATE_UNDO_SEEDS").map_or(2, |count| count.parse().unwrap()) {
         let (key, mut rng, mut model) = (age::pq::Identity::generate(), SplitMix(seed), Model::default());
         let mut fixture = BackupMember::new(&[&format!("--backup-recipients={}", key.to_public())]);
         let identity = fixture.dir.path().join("backup.key");
@@ -422,7 +532,10 @@ async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_
                 shell.fails(&undo(restored_to + 1), "a restore has discarded");
             }
             for _ in 0..25 {
-                let earlier = model.0.get(rng.below(model.0.len() as u64 + 1) as usize).map_or(start, |it| it.0);
+                let earlier = model
+                    .changes
+                    .get(rng.below(model.changes.len() as u64 + 1) as usize)
+                    .map_or(start, |it| it.0);
                 match rng.below(10) {
                     0 => {
                         back_up(&member).await;
@@ -436,14 +549,22 @@ async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_
             }
             // The restore loses the changes after this revision.
             let kept = back_up(&member).await;
-            model.change(&shell, &mut rng);
+            let lost = shell.json("etcdctl put m/0/0 lost")["header"]["revision"].as_i64().unwrap();
+            model.changes.push((
+                lost,
+                "m/0/0".to_owned(),
+                Some(Stored {
+                    value: "lost".to_owned(),
+                    lease: 0,
+                }),
+            ));
             back_up(&member).await;
             shell.compact();
             model.check_history(&shell, 2, &options);
             shell.fails("etcdctl history --prefix m/ --since=1h", "is not read");
             assert!(member.terminate().success());
             restored_to = kept;
-            model.0.retain(|change| change.0 <= kept);
+            model.changes.retain(|change| change.0 <= kept);
             fixture.spec.data = fixture.dir.path().join(format!("restored {life}"));
             let url = ::backup::with_identity(&fixture.url, identity.to_str().unwrap());
             let restored = Restore {

@@ -91,6 +91,36 @@ fn replaces_a_member() {
 }
 
 #[tokio::test]
+async fn commands_take_a_members_name_and_print_json() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.leader().await;
+    let endpoints = Vec::from_iter(cluster.members.iter().flatten().map(|member| &*member.endpoint)).join(",");
+    let member = cluster.members[0].as_ref().unwrap();
+    let json = |command: &str| {
+        let words = Vec::from_iter(command.split(' ').chain(["-w", "json", "--endpoints", &endpoints]));
+        let output = begin(member, &words).wait_with_output().unwrap();
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    };
+    assert_eq!(json("member ok-to-stop m1 --wait")["okToStop"], true);
+    assert_eq!(json("member ok-to-stop m1 m2")["okToStop"], false);
+    assert_eq!(
+        json("member replace m1 --peer-urls=http://127.0.0.1:1 --dry-run")["step"],
+        "planned"
+    );
+    json("move-leader m0");
+    assert_eq!(json("member prune m2")["step"], "removed");
+    assert_eq!(
+        run(member, &["member", "prune", "m2"]).0,
+        Some(128),
+        "a mistyped name must not succeed"
+    );
+    let removes = async || ensure(run(member, &["member", "remove", "m1"]).0 == Some(0), "it is refused");
+    until(removes, || member.log_text()).await;
+    assert_eq!(json("member list")["members"][0]["name"], "m0");
+}
+
+#[tokio::test]
 async fn prune_and_replace_rely_on_no_voter_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);
