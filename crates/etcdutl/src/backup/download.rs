@@ -9,7 +9,9 @@ use ::backup::{HistoryName, Segment, SegmentObject, SnapshotError, SnapshotObjec
 use crate::Failure;
 
 /// Segments that are read ahead hold about this many bytes of entries at most.
-const READ_AHEAD_BYTES: usize = 128 << 20;
+const READ_AHEAD_BYTES: usize = 64 << 20;
+/// One segment arrives while another is applied.
+const MIN_WINDOW: usize = 2;
 
 /// Why an object was not read.
 pub enum Unreadable {
@@ -78,7 +80,7 @@ pub(crate) fn segments<B>(
             .try_for_each(|object| consume(object, segment(target, history, object)));
     }
     std::thread::scope(|scope| {
-        let (mut waiting, mut running, mut window) = (objects.iter(), VecDeque::new(), parallelism);
+        let (mut waiting, mut running, mut window) = (objects.iter(), VecDeque::new(), MIN_WINDOW);
         loop {
             for object in waiting.by_ref().take(window.saturating_sub(running.len())) {
                 running.push_back((object, scope.spawn(move || segment(target, history, object))));
@@ -89,7 +91,7 @@ pub(crate) fn segments<B>(
             let segment = download.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let entries = segment.iter().flat_map(|segment| &segment.entries);
             let bytes: usize = entries.map(prost::Message::encoded_len).sum();
-            window = (READ_AHEAD_BYTES / bytes.max(1)).clamp(2, parallelism);
+            window = (READ_AHEAD_BYTES / bytes.max(1)).clamp(MIN_WINDOW, parallelism);
             consume(object, segment)?;
         }
     })

@@ -119,6 +119,14 @@ fn each_certificate_is_valid_only_for_its_names_and_its_port() {
 }
 
 #[test]
+fn json_has_the_hosts_and_the_report() {
+    let printed = Workspace::initialized().succeed("add-client app --dir=prod -w json");
+    let json: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!([&json["hosts"][2], &json["clients"][1]], ["c", "app"]);
+    assert!(json["report"].as_str().unwrap().contains("clients/app"), "{json}");
+}
+
+#[test]
 fn keys_are_private_and_each_is_in_one_file() {
     let keys = Workspace::initialized();
     let token =

@@ -93,7 +93,7 @@ fn replaces_a_member() {
 #[tokio::test]
 async fn commands_take_a_members_name_and_print_json() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(dir.path(), None);
+    let cluster = Cluster::start(dir.path(), None);
     cluster.leader().await;
     let endpoints = Vec::from_iter(cluster.members.iter().flatten().map(|member| &*member.endpoint)).join(",");
     let member = cluster.members[0].as_ref().unwrap();
