@@ -3,8 +3,12 @@
 //! A controller re-creates what it misses, so claims and secrets go before the objects that use them. The garbage
 //! collector deletes an object whose owner is missing, so owners go before their dependents. A claim with an owner can
 //! meet only one of these rules.
+//!
+//! The collector learns of each resource separately. If it sees an object before its owner, it examines that owner. If
+//! the owner has an owner too, the collector may remember that one as deleted, and then deletes both objects. So such an
+//! object must wait until the collector has seen its owner.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::Object;
 
@@ -73,6 +77,18 @@ pub fn ranks(objects: &[Option<Ownership>]) -> Vec<u32> {
         }
     }
     ranks
+}
+
+/// Whether each object has an owner among the objects, which itself has an owner.
+pub fn have_owned_owners(objects: &[Option<Ownership>]) -> Vec<bool> {
+    let owned: HashSet<&String> = objects
+        .iter()
+        .flatten()
+        .filter(|it| !it.owners.is_empty())
+        .map(|it| &it.uid)
+        .collect();
+    let has_one = |object: &Ownership| object.owners.iter().any(|owner| owned.contains(owner));
+    objects.iter().map(|object| object.as_ref().is_some_and(has_one)).collect()
 }
 
 pub fn is_claim(key: &[u8]) -> bool {

@@ -56,10 +56,10 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
             format!("in this snapshot, namespace {namespace} is already being deleted: {advice}"),
         ));
     }
-    let exposed = objects::order(&mut keys, layout.as_ref(), |key| load(&file, key))?;
+    let order = objects::order(&mut keys, layout.as_ref(), |key| load(&file, key))?;
     drop(reading);
     let is_namespace = namespace.is_some();
-    match exposed {
+    match order.exposed_claim {
         _ if context.flags.flag("controllers-stopped") => {}
         Some(text) => {
             if is_namespace && !context.flags.flag("dry-run") {
@@ -74,6 +74,7 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     let is_json = session.printer().is_json()?;
     let mut writer = Writer::new(session.timed_client(), is_json);
     (writer.overwrites, writer.is_dry_run) = (context.flags.flag("overwrite"), context.flags.flag("dry-run"));
+    writer.waiting = order.waiting;
     let write = |at: usize| {
         let KeyValue { key, value, lease, .. } = load(&file, &keys[at])?;
         Ok(Write {

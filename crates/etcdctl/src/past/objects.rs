@@ -31,14 +31,24 @@ pub(super) fn expanded(kv: &KeyValue) -> Result<Bytes, Exit> {
     })
 }
 
-/// Sorts keys for writing. Returns the problem if no order protects a claim from running controllers.
+pub(super) struct Order {
+    /// The keys before which the garbage collector must have seen the earlier ones.
+    pub waiting: BTreeSet<Bytes>,
+    /// The problem if no order protects a claim from running controllers.
+    pub exposed_claim: Option<String>,
+}
+
+/// Sorts keys for writing.
 pub(super) fn order(
     keys: &mut Vec<KeyValue>,
     namespace: Option<&Namespace<'_>>,
     load: impl Fn(&KeyValue) -> Result<KeyValue, Exit>,
-) -> Result<Option<String>, Exit> {
+) -> Result<Order, Exit> {
     let objects = keys.iter().map(|key| Ok(Ownership::read(&expanded(&load(key)?)?)));
-    let ranks = kubernetes::ranks(&objects.collect::<Result<Vec<_>, Exit>>()?);
+    let objects = objects.collect::<Result<Vec<_>, Exit>>()?;
+    let ranks = kubernetes::ranks(&objects);
+    let deep = kubernetes::have_owned_owners(&objects).into_iter().zip(&ranks);
+    let mut waiting_ranks = BTreeSet::from_iter(deep.filter(|(is_deep, _)| *is_deep).map(|(_, rank)| *rank));
     let mut ranked: Vec<(u32, KeyValue)> = ranks.into_iter().zip(keys.drain(..)).collect();
     ranked.sort_by_cached_key(|(rank, kv)| {
         let is_content = !namespace.is_some_and(|namespace| namespace.is_object(&kv.key));
@@ -47,15 +57,17 @@ pub(super) fn order(
     });
     let is_exposed =
         |(rank, kv): &&(u32, KeyValue)| *rank > kubernetes::UNOWNED_PASSIVE && kubernetes::is_claim(&kv.key);
-    let problem = ranked.iter().find(is_exposed).map(|(_, claim)| {
+    let exposed_claim = ranked.iter().find(is_exposed).map(|(_, claim)| {
         format!(
             "the claim {} has an owner or is encrypted, so running controllers can replace it with an empty one. Stop \
              kube-controller-manager and the namespace's operators, then add --controllers-stopped",
             printable(&claim.key)
         )
     });
+    let firsts = ranked.iter().filter(|(rank, _)| waiting_ranks.remove(rank));
+    let waiting = firsts.map(|(_, kv)| kv.key.clone()).collect();
     keys.extend(ranked.into_iter().map(|(_, kv)| kv));
-    Ok(problem)
+    Ok(Order { waiting, exposed_claim })
 }
 
 pub(super) fn is_being_deleted(kv: &KeyValue) -> bool {

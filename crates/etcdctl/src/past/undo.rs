@@ -49,8 +49,7 @@ struct Shown {
 struct Plan {
     /// In the order of writing.
     steps: Vec<Step>,
-    /// Why running controllers forbid the writes.
-    exposed_claim: Option<String>,
+    order: objects::Order,
     report: Report,
 }
 
@@ -62,11 +61,7 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         is_json,
     } = invocation;
     let is_confirmed = context.flags.flag("yes");
-    let Plan {
-        steps,
-        exposed_claim,
-        report,
-    } = plan(invocation)?;
+    let Plan { steps, order, report } = plan(invocation)?;
     let writes = Vec::from_iter(steps.iter().filter_map(Step::write));
     let say = |text: String| {
         if !is_json {
@@ -74,7 +69,7 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         }
     };
     say(report.text(!is_confirmed));
-    if let Some(problem) = exposed_claim {
+    if let (Some(problem), false) = (order.exposed_claim, context.flags.flag("controllers-stopped")) {
         return Err(Exit::new(ERROR, problem));
     }
     let asks = !is_confirmed && !is_json && std::io::stdin().is_terminal();
@@ -95,7 +90,7 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
             )?;
         }
         let mut writer = Writer::new(source.client.clone(), *is_json);
-        writer.overwrites = true;
+        (writer.overwrites, writer.waiting) = (true, order.waiting);
         let is_ordered = selection.namespace().is_some();
         result = wait(writer.run(writes.len(), |at| Ok(writes[at].clone()), is_ordered));
         say(format!(
@@ -189,7 +184,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
 
     let is_put = |step: &&Step| matches!(step.action, Action::Create | Action::Overwrite);
     let mut puts = Vec::from_iter(steps.iter().filter(is_put).filter_map(|step| step.then.clone()));
-    let exposed_claim = objects::order(&mut puts, selection.namespace().as_ref(), |kv| Ok(kv.clone()))?;
+    let order = objects::order(&mut puts, selection.namespace().as_ref(), |kv| Ok(kv.clone()))?;
     let places: HashMap<_, _> = puts.iter().map(|kv| &kv.key).zip(0..).collect();
     steps.sort_by_key(|step| places.get(&step.key).copied().unwrap_or(usize::MAX));
     objects::check_namespaces(selection, &puts, &latest, WAIT)?;
@@ -201,7 +196,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let are_stopped = flags.flag("controllers-stopped");
     let mut warnings = objects::lost_volumes(selection, &puts, &latest)?;
     warnings.extend(steps.iter().filter(is_put).filter_map(caveat));
-    if selection.namespace().is_some() && has(Action::Create) && !are_stopped && exposed_claim.is_none() {
+    if selection.namespace().is_some() && has(Action::Create) && !are_stopped && order.exposed_claim.is_none() {
         warnings.push(objects::OPERATORS.to_owned());
     }
 
@@ -238,11 +233,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         command: command(invocation, &format!("--to={to} --plan-revision={seen}{switches} --yes")),
         reverse_command: command(invocation, &format!("--to={seen}{reverse}")),
     };
-    Ok(Plan {
-        steps,
-        exposed_claim: if are_stopped { None } else { exposed_claim },
-        report,
-    })
+    Ok(Plan { steps, order, report })
 }
 
 /// Why a key may not stay after this write.

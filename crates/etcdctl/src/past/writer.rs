@@ -1,7 +1,8 @@
 //! Writes keys in batches. Each write is conditional on the state that was read, so a concurrent change is not
 //! overwritten, and an interrupted run can be repeated.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 use api::Error;
 use api::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -23,6 +24,8 @@ const BATCH_KEYS: usize = 32;
 const BATCH_BYTES: usize = 256 << 10;
 /// A key is skipped after this many consecutive write conflicts.
 const MAX_CONFLICTS: usize = 100;
+/// In this time, a controller sees the earlier writes.
+const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct Write {
@@ -68,6 +71,8 @@ pub(super) struct Writer {
     client: Client,
     pub overwrites: bool,
     pub is_dry_run: bool,
+    /// The keys that are written after a pause.
+    pub waiting: BTreeSet<Bytes>,
     /// For JSON. Otherwise each outcome is printed at once.
     results: Option<Vec<Value>>,
     /// Whether each lease still exists.
@@ -92,6 +97,7 @@ impl Writer {
             client,
             overwrites: false,
             is_dry_run: false,
+            waiting: BTreeSet::new(),
             results: is_json.then(Vec::new),
             leases: HashMap::new(),
             counts: [0; 8],
@@ -114,10 +120,14 @@ impl Writer {
             for at in (done..count).take(max_keys) {
                 let kv = load(at)?;
                 bytes += 2 * kv.key.len() + kv.value.as_ref().map_or(0, Bytes::len);
-                if (bytes > BATCH_BYTES || kv.key == api::quotas::KEY) && !batch.is_empty() {
+                let is_first = bytes > BATCH_BYTES || kv.key == api::quotas::KEY || self.waiting.contains(&kv.key);
+                if is_first && !batch.is_empty() {
                     break;
                 }
                 batch.push(kv);
+            }
+            if self.waiting.remove(&batch[0].key) {
+                tokio::time::sleep(PAUSE).await;
             }
             let mut result = self.write_batch(&batch).await;
             conflicts = if matches!(result, Ok(false)) { conflicts + 1 } else { 0 };

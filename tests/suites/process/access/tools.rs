@@ -54,8 +54,9 @@ async fn the_console_withholds_a_secret_until_it_is_confirmed() {
         .expect("the URL");
     let (address, token) = url.split_once('/').unwrap();
     assert!(address.starts_with("127.0.0.1:"), "{address}");
-    for (confirmed, is_shown) in [("", false), ("1", true)] {
-        let request = format!("GET /{token}api/value?key=/registry/secrets/a&confirmed={confirmed} HTTP/1.1");
+    let shows = [("", false), ("values", false), ("secrets", true)];
+    for (route, (show, is_shown)) in ["value", "history"].into_iter().flat_map(|route| shows.map(|it| (route, it))) {
+        let request = format!("GET /{token}api/{route}?key=/registry/secrets/a&show={show} HTTP/1.1");
         let response = http(address, &request).unwrap();
         assert!(
             response.starts_with("HTTP/1.1 200") && response.contains("planted") == is_shown,

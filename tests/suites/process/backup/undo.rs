@@ -150,6 +150,22 @@ fn long_work_shows_progress_only_on_a_terminal() {
 }
 
 #[test]
+fn the_dependents_of_an_owned_object_return_after_it() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    for (uid, owners) in [("c", json!([{"uid": "b"}])), ("b", json!([{"uid": "a"}])), ("a", json!([]))] {
+        shell.put_object(
+            &format!("things/shop/{uid}"),
+            "Thing",
+            json!({"metadata": {"uid": uid, "ownerReferences": owners}}),
+        );
+    }
+    shell.follow("etcdctl del --prefix /registry/; etcdctl undo --prefix /registry/");
+    let kvs = shell.json("etcdctl get --prefix /registry/")["kvs"].take();
+    assert_eq!([0, 1, 2].map(|at| kvs[at]["mod_revision"].clone()), [6, 6, 7]);
+}
+
+#[test]
 fn a_plan_counts_the_many_keys_that_it_leaves() {
     let (member, _dir) = member_without_backup();
     let shell = Shell(&member);
