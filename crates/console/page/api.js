@@ -27,19 +27,20 @@
  * @typedef {{id: string, endpoint: string | null, diagnosis: Diagnosis, details: Details[], certificates: Certificate[], reports: Report[],
  *   isRedacted: boolean, isQuick: boolean, time: number}} Cluster
  * @typedef {{name: string, keys: number, liveBytes: number, historyBytes: number, quotaPermille?: number | null}} SpaceRow
- * @typedef {{rows: SpaceRow[], other: SpaceRow}} Space
+ * @typedef {{rows: SpaceRow[], other: SpaceRow, isCurrent: boolean}} Space
  * @typedef {{key: string, revision: string, lease: string}} Key
- * @typedef {{keys: Key[], remaining: number, next: string | null}} KeyPage
+ * @typedef {{keys: Key[], remaining: number, next: string | null, isCurrent: boolean}} KeyPage
  * @typedef {{form: "text" | "escaped" | "decoded" | "withheld", text: string}} Shown
  * @typedef {{revision: string, version: number, bytes: number, shown?: Shown, stored?: Shown | null, hidesSecret?: boolean}} Value
  * @typedef {{key: string, revision: string, time: number | null, operation: string, manager: string | null, value: Value | null,
  *   diff: string[] | null}} Change
  * @typedef {{revision: string, time: number | null}} Point
- * @typedef {{changes: Change[], older: number, after: Point, through: Point, gaps: string[], lackOfBackup: string | null}} History
+ * @typedef {{changes: Change[], older: number, after: Point, through: Point, gaps: string[], lackOfBackup: string | null,
+ *   isCurrent: boolean}} History
  * @typedef {{name: string, readsPerSecond: number, writesPerSecond: number, errorsPerSecond: number, responseBytesPerSecond: number,
  *   watchBytesPerSecond: number, watchers: number}} Client
- * @typedef {{cluster: Omit<Cluster, "time">, space: Space, keys: KeyPage, history: History, deletions: History, value: Value | null,
- *   clients: {rows: Client[], uncounted: string[]}}} Routes
+ * @typedef {{cluster: Omit<Cluster, "time">, space: Space, keys: KeyPage, history: History, deletions: History,
+ *   value: {value: Value | null, isCurrent: boolean}, clients: {rows: Client[], uncounted: string[]}}} Routes
  */
 
 export class Failure extends Error {

@@ -1,7 +1,7 @@
 // A key's value and its changes, and the deletions under a prefix. `etcdctl history` reads the same.
 
 import { get } from "./api.js";
-import { button, card, date, empty, failed, fill, h, keyName, loading, number, pill, readAt, size, table } from "./ui.js";
+import { button, card, date, empty, failed, fill, h, keyName, loading, number, pill, readAt, size, staleness, table } from "./ui.js";
 
 /**
  * @typedef {import("./api.js").History} History
@@ -75,9 +75,9 @@ function entry({ revision, time, operation, manager, value, diff }) {
 /** @type {(key: string, signal: AbortSignal) => HTMLElement} */
 export const valueCard = (key, signal) =>
   onRequest("Value", keyName(key), signal, async (show) => {
-    const value = await get("value", { key, show }, signal);
+    const { value, isCurrent } = await get("value", { key, show }, signal);
     const facts = value ? `Revision ${value.revision} · version ${value.version} · ${size(value.bytes)}` : "The key does not exist now.";
-    return { content: [h("div", "body", h("p", "", facts), ...blocks(value, "Value", true))], values: [value] };
+    return { content: [staleness(isCurrent), h("div", "body", h("p", "", facts), ...blocks(value, "Value", true))], values: [value] };
   });
 
 /**
@@ -98,7 +98,7 @@ export const historyCard = (key, place, go, signal) =>
       button("older", "Older", last && older ? () => go({ through: [...ends, String(BigInt(last.revision) - 1n)] }) : false),
     );
     const list = last ? h("ol", "changes", ...changes.map(entry)) : empty("No changes", "The key has none in this period.");
-    return { content: [list, older + ends.length > 0 && pager, period(history, place, go)], values: changes.map(({ value }) => value) };
+    return { content: [staleness(history.isCurrent), list, older + ends.length > 0 && pager, period(history, place, go)], values: changes.map(({ value }) => value) };
   });
 
 /** @type {(prefix: string, place: URLSearchParams, go: Go, link: (key: string) => HTMLElement, signal: AbortSignal) => HTMLElement} */
@@ -109,7 +109,7 @@ export function deletions(prefix, place, go, link, signal) {
       const rows = history.changes.map(({ key, revision, time }) => [link(key), revision, time === null ? "–" : date(time)]);
       const list = rows.length ? table(["Key", ">Revision", "Time"], rows) : empty("No deletions", "No such key was deleted in this period.");
       const rest = history.older > 0 && h("p", "body", `There are ${number(history.older)} earlier ones. Give a longer prefix, or use etcdctl history.`);
-      return fill(body, list, rest, period(history, place, go), readAt());
+      return fill(body, staleness(history.isCurrent), list, rest, period(history, place, go), readAt());
     },
     (error) => signal.aborted || fill(body, failed(error)),
   );

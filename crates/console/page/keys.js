@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { deletions, historyCard, valueCard } from "./history.js";
-import { button, card, empty, failed, fill, h, keyName, literal, loading, number, readAt, table } from "./ui.js";
+import { button, card, empty, failed, fill, h, keyName, literal, loading, number, readAt, staleness, table } from "./ui.js";
 
 const PAGE_KEYS = 50;
 
@@ -73,11 +73,11 @@ export function keys(root, place) {
       (page) => {
         isEmpty = page.keys.length === 0;
         showDeleted();
-        return fill(body, ...listing(page), readAt());
+        return fill(body, staleness(page.isCurrent), ...listing(page), readAt());
       },
       (error) => signal.aborted || fill(body, failed(error)),
     );
-    return card("Keys", "As one member has them, so they may be slightly stale", body);
+    return card("Keys", null, body);
   });
   // A search reads the whole history, so it waits for a request unless there is nothing else to show.
   const searches = () => isEmpty || place.has("deleted");

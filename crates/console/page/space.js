@@ -1,7 +1,7 @@
 // Live and history bytes by prefix.
 
 import { get } from "./api.js";
-import { bar, card, empty, failed, fill, h, keyName, loading, number, prefixLink, size, table, tile } from "./ui.js";
+import { bar, card, empty, failed, fill, h, keyName, loading, number, prefixLink, size, staleness, table, tile } from "./ui.js";
 
 /** @typedef {import("./api.js").SpaceRow} SpaceRow */
 
@@ -57,7 +57,7 @@ export function space(root, parameters) {
   return {
     update() {
       get("space", { prefix }).then(
-        (found) => fill(body, ...content(found, prefix)),
+        (found) => fill(body, staleness(found.isCurrent), ...content(found, prefix)),
         (error) => fill(body, h("div", "card", failed(error))),
       );
     },

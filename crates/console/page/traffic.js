@@ -108,7 +108,8 @@ export function traffic(root, parameters) {
   return {
     update(cluster) {
       fill(map, heatMap((shown = cluster)));
-      sample();
+      clientCard.hidden = cluster.reports.length === 0;
+      if (!clientCard.hidden) sample();
     },
   };
 }

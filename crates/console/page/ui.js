@@ -126,6 +126,10 @@ export function choice(label, options, initial, choose) {
 /** @type {(id: string, text: string, action: (() => void) | false) => HTMLElement} */
 export const button = (id, text, action) => h("button", { id, type: "button", disabled: !action, onclick: action || null }, text);
 
+/** @type {(isCurrent: boolean) => Child} */
+export const staleness = (isCurrent) =>
+  !isCurrent && h("p", "body", pill("warning", "may be old"), " No quorum confirms this. It is what one member has.");
+
 /** For what does not refresh itself. */
 export const readAt = () => h("p", "body muted", `Read at ${clock(Date.now())}`);
 
@@ -174,4 +178,4 @@ export function duration(ms) {
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 
 /** @type {(time: number) => string} */
-export const date = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+export const date = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });

@@ -20,6 +20,13 @@ const PAGE_KEYS: i64 = 50;
 
 type Failure = (StatusCode, String);
 
+/// What one member is asked for.
+enum Read {
+    Space,
+    Keys,
+    Past(Subject),
+}
+
 fn failed(error: Status) -> Failure {
     let status = match error.code {
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
@@ -43,37 +50,35 @@ pub(crate) async fn get(
     };
     let key = |name: &str| Bytes::from(parse_escaped(&text(name)));
     let unavailable = |reason: String| (StatusCode::BAD_GATEWAY, printable(&reason));
-    let client = async || source.client().await.map_err(unavailable);
-    let look_up = async |subject| {
-        let lookup = Lookup {
-            subject,
-            key: key("key"),
-            detail: match &*text("show") {
-                "values" => Detail::Values,
-                "secrets" => Detail::Secrets,
-                _ => Detail::Size,
-            },
-            through: text("through").parse().ok(),
-            uses_backup: !text("backup").is_empty(),
-        };
-        source.look_up(lookup).await.map_err(unavailable)
+    let lookup = |subject| Lookup {
+        subject,
+        key: key("key"),
+        detail: match &*text("show") {
+            "values" => Detail::Values,
+            "secrets" => Detail::Secrets,
+            _ => Detail::Size,
+        },
+        through: text("through").parse().ok(),
+        uses_backup: !text("backup").is_empty(),
     };
-    match path {
-        "api/cluster" => Ok(cluster(source, reports, !text("quick").is_empty()).await),
-        "api/space" => Ok(json!(
-            client()
-                .await?
-                .space(&SpaceRequest { prefix: key("prefix") })
-                .await
-                .map_err(failed)?
-        )),
-        "api/keys" => keys(&client().await?, key("prefix"), key("from")).await.map_err(failed),
-        "api/value" => look_up(Subject::Value).await,
-        "api/history" => look_up(Subject::Changes).await,
-        "api/deletions" => look_up(Subject::Deletions).await,
-        "api/clients" => source.clients(text("by") == "user", key("prefix")).await.map_err(unavailable),
-        _ => Err((StatusCode::NOT_FOUND, "404 page not found\n".to_owned())),
-    }
+    let read = match path {
+        "api/cluster" => return Ok(cluster(source, reports, !text("quick").is_empty()).await),
+        "api/clients" => return source.clients(text("by") == "user", key("prefix")).await.map_err(unavailable),
+        "api/space" => Read::Space,
+        "api/keys" => Read::Keys,
+        "api/value" => Read::Past(Subject::Value),
+        "api/history" => Read::Past(Subject::Changes),
+        "api/deletions" => Read::Past(Subject::Deletions),
+        _ => return Err((StatusCode::NOT_FOUND, "404 page not found\n".to_owned())),
+    };
+    let (client, is_current) = source.client().await.map_err(unavailable)?;
+    let mut json = match read {
+        Read::Space => json!(client.space(&SpaceRequest { prefix: key("prefix") }).await.map_err(failed)?),
+        Read::Keys => keys(&client, key("prefix"), key("from")).await.map_err(failed)?,
+        Read::Past(subject) => source.look_up(client, lookup(subject)).await.map_err(unavailable)?,
+    };
+    json["isCurrent"] = is_current.into();
+    Ok(json)
 }
 
 async fn cluster(source: &impl Source, history: &RefCell<History>, is_quick: bool) -> Value {
@@ -151,11 +156,11 @@ mod tests {
             }
         }
 
-        async fn client(&self) -> Result<Client, String> {
+        async fn client(&self) -> Result<(Client, bool), String> {
             Err("no member runs".to_owned())
         }
 
-        async fn look_up(&self, _: Lookup) -> Result<Value, String> {
+        async fn look_up(&self, _: Client, _: Lookup) -> Result<Value, String> {
             Err("no member runs".to_owned())
         }
 

@@ -35,10 +35,10 @@ pub struct Lookup {
 pub trait Source: 'static {
     /// A quick examination takes one scrape, which is enough for everything but findings.
     async fn examine(&self, is_quick: bool) -> Evidence;
-    /// A client of any member that responds.
-    async fn client(&self) -> Result<client::Client, String>;
+    /// A client of one member, and whether a quorum has just confirmed that it is current.
+    async fn client(&self) -> Result<(client::Client, bool), String>;
     /// What `etcdctl history` knows of a key or a prefix. The work ends when the future is dropped.
-    async fn look_up(&self, lookup: Lookup) -> Result<Value, String>;
+    async fn look_up(&self, client: client::Client, lookup: Lookup) -> Result<Value, String>;
     /// A sample of `etcdctl top`, by user or else by address.
     async fn clients(&self, is_by_user: bool, prefix: Bytes) -> Result<Value, String>;
 }

@@ -5,8 +5,6 @@ use serde_json::Value;
 
 use crate::{compression, protobuf};
 
-/// `kubectl apply` keeps a copy of the whole object there.
-const LAST_APPLIED: &str = "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
 const HIDDEN: &str = "(hidden)";
 
 #[derive(Clone, Debug, PartialEq)]
@@ -15,13 +13,17 @@ pub struct Object(Value);
 impl Object {
     /// Built-in kinds are protobuf, and custom resources are JSON. `None` for any other value, also an encrypted one.
     pub fn read(value: &[u8]) -> Option<Object> {
+        Object::decode(value).filter(|object| object.0["apiVersion"].is_string())
+    }
+
+    /// Also JSON that only resembles an object. Taking it for one does no harm where that only orders the writes.
+    pub(crate) fn decode(value: &[u8]) -> Option<Object> {
         let value = compression::expand(Bytes::copy_from_slice(value))?;
         let json = match value.strip_prefix(b"k8s\0") {
             Some(envelope) => protobuf::object(envelope)?.into(),
             None => serde_json::from_slice::<Value>(&value).ok()?,
         };
-        let is_object = json["kind"].is_string() && (json["apiVersion"].is_string() || json["metadata"].is_object());
-        is_object.then_some(Object(json))
+        json["kind"].is_string().then_some(Object(json))
     }
 
     pub(crate) fn json(&self) -> &Value {
@@ -42,11 +44,21 @@ impl Object {
         self.0["metadata"]["managedFields"].as_array().map_or(&[], Vec::as_slice)
     }
 
-    /// The field manager that wrote this version: the last one of those whose entry is new.
+    /// The entry of the field manager that wrote this version, if the times tell. Other entries only lose fields.
+    fn writer(&self, previous: Option<&Object>) -> Option<&Value> {
+        let earlier = previous.map_or(&[][..], Object::managers);
+        let latest = earlier.iter().filter_map(|entry| entry["time"].as_str()).max();
+        let is_same =
+            |one: &Value, other: &Value| ["manager", "subresource", "time"].iter().all(|it| one[it] == other[it]);
+        let is_new = |entry: &&Value| entry["time"].as_str() >= latest && !earlier.iter().any(|it| is_same(it, entry));
+        match Vec::from_iter(self.managers().iter().filter(is_new))[..] {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
     pub fn manager(&self, previous: Option<&Object>) -> Option<&str> {
-        let is_new = |entry: &&Value| previous.is_none_or(|previous| !previous.managers().contains(entry));
-        let last = self.managers().iter().filter(is_new).max_by_key(|entry| entry["time"].as_str());
-        last?["manager"].as_str()
+        self.writer(previous)?["manager"].as_str()
     }
 
     /// Without what the API server changes at every write.
@@ -58,26 +70,35 @@ impl Object {
         json
     }
 
-    pub fn differs_only_in_status(&self, other: &Object) -> bool {
-        let [one, other] = [self, other].map(|object| {
+    /// Whether this version only reports on `previous`. A write of the status can also set annotations.
+    pub fn differs_only_in_status(&self, previous: &Object) -> bool {
+        let is_report = self.0["status"] != previous.0["status"]
+            || self.writer(Some(previous)).is_some_and(|entry| entry["subresource"] == "status");
+        let [one, other] = [self, previous].map(|object| {
             let mut content = object.content();
             content["status"] = Value::Null;
+            if let (Some(metadata), true) = (content["metadata"].as_object_mut(), is_report) {
+                metadata.remove("annotations");
+            }
             content
         });
         one == other
     }
 
-    /// For people. With `hides_data`, the values of a Secret are replaced.
+    /// For people. With `hides_data`, the values of a Secret are replaced, and its annotations, where tools copy them.
     pub fn shown(&self, hides_data: bool) -> Value {
+        let hide = |value: &mut Value| match value {
+            Value::Object(values) => values.values_mut().for_each(|value| *value = HIDDEN.into()),
+            value => *value = HIDDEN.into(),
+        };
         let mut json = self.content();
-        if !hides_data {
-            return json;
-        }
-        for pointer in ["/data", "/stringData", LAST_APPLIED] {
-            match json.pointer_mut(pointer) {
-                Some(Value::Object(values)) => values.values_mut().for_each(|value| *value = HIDDEN.into()),
-                Some(value) => *value = HIDDEN.into(),
-                None => {}
+        if let (Some(fields), true) = (json.as_object_mut(), hides_data) {
+            for (name, value) in fields {
+                match &**name {
+                    "apiVersion" | "kind" | "type" | "immutable" => {}
+                    "metadata" => value.get_mut("annotations").into_iter().for_each(hide),
+                    _ => hide(value),
+                }
             }
         }
         json
@@ -137,17 +158,20 @@ mod tests {
         assert_eq!(Object::read(&value).unwrap().shown(false), expected);
         let later = Object::read(&stored("new.k8s.io/v9", "Thing", &[&metadata, &field(2, &[b"text"])])).unwrap();
         assert_eq!((later.text("/metadata/name"), later.text("/2/0")), ("web", "text"));
-        for other in [&value[..value.len() - 1], b"k8s:enc:aescbc:v1:key:", b"{}", b"[1]", b""] {
+        for other in [
+            &value[..value.len() - 1],
+            b"k8s:enc:aescbc:v1:key:",
+            br#"{"kind": "job", "metadata": {}}"#,
+            b"[1]",
+            b"",
+        ] {
             assert_eq!(Object::read(other), None);
         }
     }
 
     #[test]
     fn a_secret_shows_its_data_only_on_request() {
-        let applied = [
-            &field(1, &[b"kubectl.kubernetes.io/last-applied-configuration"])[..],
-            &field(2, &[b"cHc="]),
-        ];
+        let applied = [&field(1, &[b"kapp.k14s.io/original"])[..], &field(2, &[b"cHc="])];
         let data = field(2, &[&field(1, &[b"password"]), &field(2, &[b"pw"])]);
         let secret = Object::read(&stored("v1", "Secret", &[&field(1, &[&field(12, &applied)]), &data])).unwrap();
         assert!(is_secret(b"/other", Some(&secret)));
@@ -165,11 +189,18 @@ mod tests {
             let managers = json!([{"manager": "kubectl", "time": "5"}, {"manager": "kubelet", "time": time}]);
             Object(json!({"kind": "Pod", "metadata": {"managedFields": managers}, "status": {"ready": ready}}))
         };
-        let (first, second) = (version("1", false), version("2", true));
-        assert_eq!(
-            [first.manager(None), second.manager(Some(&first))],
-            [Some("kubectl"), Some("kubelet")]
-        );
-        assert!(first.differs_only_in_status(&second));
+        let (first, second) = (version("1", false), version("6", true));
+        let mut scaled = second.clone();
+        scaled.0["metadata"]["managedFields"][0]["fieldsV1"] = json!({});
+        let changes = [
+            (&first, None),
+            (&second, Some(&first)),
+            (&first, Some(&second)),
+            (&scaled, Some(&second)),
+        ];
+        assert_eq!(changes.map(|(new, old)| new.manager(old)), [None, Some("kubelet"), None, None]);
+        let mut annotated = second.clone();
+        annotated.0["metadata"]["annotations"] = json!({"revision": "2"});
+        assert!(annotated.differs_only_in_status(&first) && !annotated.differs_only_in_status(&second));
     }
 }

@@ -47,7 +47,7 @@ pub struct Ownership {
 impl Ownership {
     /// `None` if the value is encrypted at rest, or is not a Kubernetes object.
     pub fn read(value: &[u8]) -> Option<Ownership> {
-        let object = Object::read(value)?;
+        let object = Object::decode(value)?;
         let owners = object.json()["metadata"]["ownerReferences"].as_array().into_iter().flatten();
         Some(Ownership {
             kind: object.text("/kind").to_owned(),

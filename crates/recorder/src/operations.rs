@@ -50,9 +50,9 @@ impl<'m> Exchange<'m> {
         compared.or_else(|| self.branch().next().map(|(key, _)| key)).unwrap_or_default()
     }
 
-    /// Whether the doctor or the console has sent it, to see if the member works.
+    /// Whether it is the read with which health checks, the doctor and the console test a member.
     pub fn is_probe(&self) -> bool {
-        self.method == Method::Range && self.request.starts_with(b"\x0a\x06health\x12\x07health\0")
+        self.method == Method::Range && self.key() == b"health"
     }
 
     /// Whether the request, or the branch of it that ran, has no write.

@@ -259,6 +259,19 @@ async function otherCluster(options, test) {
   await sees("- old");
 }
 
+async function partition() {
+  const { url } = await cluster.console();
+  await page.goto(`${url}#keys?key=/other`);
+  await sees("version 1");
+  await cluster.partition(0);
+  // The first attempts can meet an election.
+  while (!(await cluster.put("/other", "y", 1).catch(() => false))) await setTimeout(100);
+  for (let n = 0; n < 20; n++) {
+    const { value, isCurrent } = await (await fetch(`${url}api/value?key=/other`)).json();
+    assert(value.version > 1 || !isCurrent);
+  }
+}
+
 async function tlsAndAuthentication() {
   for (const line of ["user add root:a", "user add u:b", "role add r", "role grant-permission r read /own/ --prefix", "user grant-role u r", "auth enable"]) {
     cluster.etcdctl(...line.split(" "));
@@ -368,6 +381,7 @@ async function failures(url, child) {
   await search("/busy/");
   await press("/busy/key");
   await card("History").getByText("update").first().waitFor();
+  for (const title of ["Keys", "Value", "History"]) await card(title).getByText("No quorum confirms this.").waitFor();
   const { reports } = await (await fetch(`${url}api/cluster`)).json();
   assert.doesNotMatch(JSON.stringify(reports.map((report) => report.slowest)), /health/);
   await cluster.run(1, 2);
@@ -418,6 +432,7 @@ try {
   await oldState(child);
   await failures(url, child);
   assert.deepEqual(requests.filter((other) => !other.startsWith(url)), []);
+  await otherCluster({ size: 3, relays: true }, partition);
   await otherCluster({ tls: true }, tlsAndAuthentication);
   if (values.etcd) await otherCluster({ etcd: values.etcd }, etcdMember);
   assert.deepEqual(problems, []);

@@ -15,9 +15,9 @@ export class Cluster {
   #flags;
   #server;
 
-  async start(bin, { size = 3, tls = false, etcd = "" } = {}) {
+  async start(bin, { size = 3, tls = false, relays = false, etcd = "" } = {}) {
     this.bin = bin;
-    this.#processes = await createCluster({ size, tls, name_prefix: "etcd-" });
+    this.#processes = await createCluster({ size, tls, relays, name_prefix: "etcd-" });
     const { dir, members } = this.#processes;
     this.endpoints = members.map((member) => member.client_url);
     this.#flags = tls ? [`--cacert=${dir}/ca.pem`, `--cert=${dir}/cert.pem`, `--key=${dir}/key.pem`] : [];
@@ -33,6 +33,10 @@ export class Cluster {
 
   kill(member) {
     return this.#processes.request("kill", { member });
+  }
+
+  partition(member) {
+    return this.#processes.request("partition", { member });
   }
 
   etcdctl(...words) {

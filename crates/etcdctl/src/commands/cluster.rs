@@ -131,7 +131,7 @@ Exit status: 0 if they may stop, 1 if not or if that is unknown, 128 for an unkn
         Command {
             long: "Removes the members with these peer URLs, names or IDs, one at a time.
 
-A URL that no member has is skipped, so the command can be repeated. It stops unless every voter that would remain
+One that no member has is skipped, so the command can be repeated. It stops unless every voter that would remain
 is healthy.",
             is_unabbreviated: true,
             flags: &[flag(
@@ -186,7 +186,10 @@ skipped.",
                     "import only this Kubernetes namespace and the objects in it",
                 ),
                 switch("overwrite", "also replace keys that exist with another value"),
-                text("prefix", "import the keys with this prefix (required; empty means all keys)"),
+                text(
+                    "prefix",
+                    "import the keys with this prefix, or all if it is empty; required unless a namespace is in /registry/",
+                ),
             ],
             run: Some(past::IMPORT),
             ..Command::new(

@@ -1,10 +1,11 @@
 //! The command `console`, and what it shows of the cluster.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use compat::cobra::Values;
+use client::Client;
 use compat::errno;
 use console::Lookup;
 use doctor::Evidence;
@@ -21,8 +22,7 @@ pub(crate) const CONSOLE: Run = |context| Box::pin(console(context));
 
 struct Cluster {
     members: Members,
-    /// They can name the backup and its keys.
-    flags: Values,
+    backup: Arc<past::Access>,
 }
 
 impl console::Source for Cluster {
@@ -30,12 +30,12 @@ impl console::Source for Cluster {
         examine::examine(&self.members, if is_quick { Duration::ZERO } else { examine::WINDOW }).await
     }
 
-    async fn client(&self) -> Result<client::Client, String> {
-        self.members.any_client().await
+    async fn client(&self) -> Result<(Client, bool), String> {
+        self.members.best_client().await
     }
 
-    async fn look_up(&self, lookup: Lookup) -> Result<Value, String> {
-        past::look_up(self.client().await?, &self.flags, lookup)
+    async fn look_up(&self, client: Client, lookup: Lookup) -> Result<Value, String> {
+        past::look_up(client, self.backup.clone(), lookup)
             .await
             .map_err(|exit| exit.message)
     }
@@ -81,7 +81,7 @@ async fn console(mut context: Context) -> Result<(), Exit> {
         "Open this URL in a browser. Anyone on this host who has it can read what you can. Press Ctrl-C to stop.\n",
     );
     tokio::select! {
-        () = console::serve(listener, token, Cluster { members, flags: context.flags }) => {}
+        () = console::serve(listener, token, Cluster { members, backup: past::Access::new(context.flags) }) => {}
         _ = any_of(TERMINATION_SIGNALS) => {}
     }
     Ok(())

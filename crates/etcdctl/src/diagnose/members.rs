@@ -426,12 +426,24 @@ impl Members {
         Ok((MemberId(header.member_id).to_string(), client.clone()))
     }
 
-    /// A client of the first member to respond.
-    pub(crate) async fn any_client(&self) -> Result<Client, String> {
+    /// A client of the first member that a quorum confirms as current, or else of any. Returns whether it is current.
+    pub(crate) async fn best_client(&self) -> Result<(Client, bool), String> {
         let (cluster_id, endpoints) = (self.discover().await.cluster_id, self.endpoints());
-        let ((_, client), _) =
-            select_ok(endpoints.iter().map(|endpoint| Box::pin(self.identify(endpoint, &cluster_id)))).await?;
-        Ok(client.with_timeout(Some(self.settings.command_timeout)))
+        let stale = RefCell::new(None);
+        let current = async |endpoint| {
+            let (_, client) = self.identify(endpoint, &cluster_id).await?;
+            stale.borrow_mut().get_or_insert_with(|| client.clone());
+            match client.range(&super::verify::test_read()).await {
+                // The permission is checked after the wait for the quorum.
+                Err(error) if error.code != Code::PermissionDenied => Err(error.message.to_string()),
+                _ => Ok(client),
+            }
+        };
+        let (client, is_current) = match select_ok(endpoints.iter().map(|it| Box::pin(current(it)))).await {
+            Ok((client, _)) => (client, true),
+            Err(reason) => (stale.take().ok_or(reason)?, false),
+        };
+        Ok((client.with_timeout(Some(self.settings.command_timeout)), is_current))
     }
 
     /// Each member's name, with one client of it or the reason why there is none. Other endpoints that fail have no name.

@@ -43,19 +43,22 @@ pub(crate) async fn read_twice(endpoints: &[Candidate]) -> Vec<Reads> {
     all
 }
 
-/// One read, and how it failed if it did. `None` if the refusal says nothing about the member's health.
-async fn read(connection: &Connection) -> Option<(Read, Option<FailureKind>)> {
-    // For a single key, a leasing proxy would write. Members do not count this range as traffic.
-    let request = RangeRequest {
+/// For a single key, a leasing proxy would write. Members do not count reads of this key as traffic.
+pub(super) fn test_read() -> RangeRequest {
+    RangeRequest {
         key: "health".into(),
         range_end: "health\0".into(),
         count_only: true,
         ..RangeRequest::default()
-    };
+    }
+}
+
+/// One read, and how it failed if it did. `None` if the refusal says nothing about the member's health.
+async fn read(connection: &Connection) -> Option<(Read, Option<FailureKind>)> {
     let started = Instant::now();
     let mut read = Read::default();
     let mut failure = None;
-    match connection.client.range(&request).await {
+    match connection.client.range(&test_read()).await {
         Ok(response) => {
             let header = response.header?;
             (read.member, read.revision) = (MemberId(header.member_id).to_string(), header.revision);

@@ -20,14 +20,15 @@ fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
 
 pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "snapshot import expects one argument <filename>")?;
-    if !context.flags.given("prefix") {
-        return Err(Exit::arguments("snapshot import needs --prefix; --prefix='' imports every key"));
-    }
-    let prefix = Bytes::from(context.flags.text("prefix").to_owned());
     let namespace = context
         .flags
         .given("kubernetes-namespace")
         .then(|| context.flags.text("kubernetes-namespace"));
+    let prefix = Bytes::from(match (context.flags.given("prefix"), namespace) {
+        (true, _) => context.flags.text("prefix").to_owned(),
+        (false, Some(_)) => "/registry/".to_owned(),
+        (false, None) => return Err(Exit::arguments("snapshot import needs --prefix; --prefix='' imports every key")),
+    });
     let reading = Ticker::new("reading the snapshot");
     let file = Keys::open(Path::new(&context.arguments[0])).map_err(unreadable)?;
     let all = RangeRequest {

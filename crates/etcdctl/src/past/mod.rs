@@ -30,6 +30,7 @@ use crate::exit::{ERROR, Exit};
 use crate::{Context, Run, print};
 pub(crate) use page::look_up;
 use selection::Selection;
+pub(crate) use source::Access;
 use source::Source;
 
 pub(crate) const HISTORY: Run = |context| Box::pin(run(context, history::history));
@@ -46,7 +47,7 @@ struct Invocation {
 async fn run(mut context: Context, command: fn(&Invocation) -> Result<(), Exit>) -> Result<(), Exit> {
     let selection = Selection::read(&context)?;
     let session = context.connect().await?;
-    let (is_json, flags) = (session.printer().is_json()?, context.flags.clone());
+    let (is_json, access) = (session.printer().is_json()?, Access::new(context.flags.clone()));
     let first_read = source::probe(&selection, 0);
     let work = move |source: Source| {
         source
@@ -60,7 +61,7 @@ async fn run(mut context: Context, command: fn(&Invocation) -> Result<(), Exit>)
             is_json,
         })
     };
-    Source::with(session.timed_client(), flags, first_read, work).await
+    Source::with(session.timed_client(), access, first_read, work).await
 }
 
 fn wait<T>(future: impl Future<Output = T>) -> T {

@@ -3,6 +3,7 @@
 //! All reads are serializable, so they need no quorum. Revisions are text, because they can exceed JavaScript's integers.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
@@ -12,16 +13,20 @@ use console::{Detail, Lookup, Subject};
 use etcdutl::Change;
 use kubernetes::Object;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::selection::Selection;
-use super::source::{Search, Source, probe};
+use super::source::{Access, Search, Source, probe};
 use super::values::{Form, Values, stored};
 use super::{get, history};
 use crate::exit::Exit;
 
 const PAGE_CHANGES: usize = 20;
 
-pub(crate) async fn look_up(client: Client, flags: &compat::cobra::Values, lookup: Lookup) -> Result<Value, Exit> {
+/// A replay holds a copy of the database, and runs to its end also if the page no longer waits.
+static REPLAY: Mutex<()> = Mutex::const_new(());
+
+pub(crate) async fn look_up(client: Client, access: Arc<Access>, lookup: Lookup) -> Result<Value, Exit> {
     let local = |request| RangeRequest {
         serializable: true,
         ..request
@@ -29,16 +34,18 @@ pub(crate) async fn look_up(client: Client, flags: &compat::cobra::Values, looku
     let selection = match lookup.subject {
         Subject::Value => {
             let kv = client.range(&local(get(&lookup.key))).await?.kvs.pop();
-            return Ok(json!(kv.map(|kv| value(&kv, lookup.detail))));
+            return Ok(json!({"value": kv.map(|kv| value(&kv, lookup.detail))}));
         }
         Subject::Changes => Selection::Key(lookup.key.clone()),
         Subject::Deletions => Selection::Prefix(lookup.key.clone()),
     };
     let first_read = local(probe(&selection, 0));
-    Source::with(client, flags.clone(), first_read, move |source| {
+    let turn = if lookup.uses_backup { Some(REPLAY.lock().await) } else { None };
+    let work = move |source| {
+        let _turn = turn;
         changes(&source, &selection, &lookup)
-    })
-    .await
+    };
+    Source::with(client, access, first_read, work).await
 }
 
 /// The last changes, newest first.

@@ -20,13 +20,19 @@ fn is_candidate(change: &Change, only_deletions: bool) -> bool {
         [Some(old), _] if old.is_being_deleted() => false,
         [_, Some(new)] if new.is_being_deleted() => true,
         _ if only_deletions => after.is_none(),
-        [Some(old), Some(new)] => !old.differs_only_in_status(&new),
+        [Some(old), Some(new)] => !new.differs_only_in_status(&old),
         _ => before != after,
     }
 }
 
+pub(super) struct Proposal {
+    pub revision: i64,
+    /// For each key that was deleted by then, as far as the search went: the revision at which its deletion began.
+    pub deletions: Vec<i64>,
+}
+
 /// The revision before the last change through `through`, or before the deletion of the namespace began.
-pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) -> Result<i64, Exit> {
+pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) -> Result<Proposal, Exit> {
     let namespace = selection
         .namespace()
         .map(|namespace| Selection::Key(namespace.key(selection.argument()).into()));
@@ -47,7 +53,7 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
     starts.splice(..0, (!starts.is_empty()).then_some(1));
     let mut after = source.compacted(watched)?.min(through);
     loop {
-        let mut last = None;
+        let (mut last, mut deleted) = (None, BTreeMap::new());
         let search = Search {
             selection: watched,
             after,
@@ -56,6 +62,10 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
         };
         let period = source.changes(search, &mut |change| {
             if is_candidate(&change, namespace.is_some()) {
+                match change.after.as_ref().is_none_or(objects::is_being_deleted) {
+                    true => deleted.insert(change.key.clone(), change.revision),
+                    false => deleted.remove(&change.key),
+                };
                 last = Some(change);
             }
             Ok(())
@@ -67,7 +77,10 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
                 let text = "the namespace is encrypted at rest, so the start of its deletion is unknown: give --to";
                 return Err(Exit::new(ERROR, text));
             }
-            return Ok(last.revision - 1);
+            return Ok(Proposal {
+                revision: last.revision - 1,
+                deletions: deleted.into_values().filter(|revision| *revision < last.revision).collect(),
+            });
         }
         through = known_after;
         let is_complete = known_after == after;
@@ -80,9 +93,15 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
             } else {
                 String::new()
             };
+            let is_directory = matches!(selection, Selection::Key(key) if key.ends_with(b"/"));
+            let hint = if is_directory {
+                ". For the keys under it, add --prefix"
+            } else {
+                ""
+            };
             return Err(Exit::new(
                 ERROR,
-                format!("there is no {what} to undo after revision {through}{reason}"),
+                format!("there is no {what} to undo after revision {through}{reason}{hint}"),
             ));
         };
         after = *start;

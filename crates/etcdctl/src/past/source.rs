@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::io::IsTerminal as _;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use ::backup::Target;
 use api::pb::etcdserverpb::watch_create_request::FilterType;
 use api::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use api::pb::mvccpb::KeyValue;
@@ -17,7 +18,7 @@ use client::{Client, Watch};
 use compat::cobra::Values;
 use compat::strconv::printable;
 use compat::zap::{Field, Level};
-use etcdutl::{Archive, Change, Dates, Gap, Keys, Period, Query, Ticker};
+use etcdutl::{Archive, Change, Dates, Failure, Gap, Keys, Period, Query, Ticker};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::selection::{Point, Selection};
@@ -42,6 +43,31 @@ pub(super) struct Source {
     serializable: bool,
     /// It is gone once nobody waits for the result.
     caller: Weak<()>,
+}
+
+/// How to reach the backup.
+pub(crate) struct Access {
+    flags: Values,
+    /// The last URL. A key from a pipe can be read only once.
+    opened: Mutex<Option<(String, Target)>>,
+}
+
+impl Access {
+    pub(crate) fn new(flags: Values) -> Arc<Access> {
+        Arc::new(Access {
+            flags,
+            opened: Mutex::default(),
+        })
+    }
+
+    fn target(&self, url: &str) -> Result<Target, Failure> {
+        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let target = match opened.take() {
+            Some((last, target)) if last == url => target,
+            _ => Archive::target(&etcdutl::with_identities(url.as_ref(), &self.flags), log)?,
+        };
+        Ok(opened.insert((url.to_owned(), target)).1.clone())
+    }
 }
 
 /// Which changes to visit: those after one revision and through another.
@@ -92,25 +118,34 @@ impl Source {
     /// Reading a backup blocks, so the work gets a thread, while this one serves the connection.
     pub(super) async fn with<T: Send + 'static>(
         client: Client,
-        flags: Values,
+        access: Arc<Access>,
         first_read: RangeRequest,
         work: impl FnOnce(Source) -> Result<T, Exit> + Send + 'static,
     ) -> Result<T, Exit> {
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
-        print::without_blocking(move || work(Source::open(client, &flags, &first_read, caller)?)).await
+        print::without_blocking(move || work(Source::open(client, &access, &first_read, caller)?)).await
     }
 
-    fn open(client: Client, flags: &Values, first_read: &RangeRequest, caller: Weak<()>) -> Result<Source, Exit> {
+    fn open(client: Client, access: &Access, first_read: &RangeRequest, caller: Weak<()>) -> Result<Source, Exit> {
         let header = wait(client.range(first_read))?.header.unwrap_or_default();
         let (_ticker, mut warning) = (Ticker::new("listing the backup"), None);
         let client = client.unobserved();
-        let open =
-            |url: &str| Archive::open(&etcdutl::with_identities(url.as_ref(), flags), Some(header.cluster_id), log);
-        let archive = if flags.given("backup") {
-            Ok(open(flags.text("backup")).map_err(unreadable)?)
+        let status = wait(client.backup_status(&BackupStatusRequest {}));
+        let current = status.as_ref().map_or("", |status| &status.history);
+        let open = |url: &str| Archive::open(access.target(url)?, Some((header.cluster_id, current)), log);
+        let archive = if access.flags.given("backup") {
+            let archive = open(access.flags.text("backup")).map_err(unreadable)?;
+            // A cluster that is founded again, or restored by etcd's tool, keeps its ID.
+            let recorded = archive.revision_before(u64::MAX);
+            if recorded > wait(client.range(first_read))?.header.unwrap_or_default().revision {
+                let text =
+                    format!("the backup has revision {recorded}, so it is of an earlier cluster with the same ID");
+                return Err(Exit::new(ERROR, text));
+            }
+            Ok(archive)
         } else {
-            match wait(client.backup_status(&BackupStatusRequest {})) {
+            match &status {
                 Ok(status) if status.target.is_empty() => Err("the member has no --backup-to".to_owned()),
                 Ok(status) => open(&status.target).map_err(|failure| {
                     warning =
@@ -120,7 +155,7 @@ impl Source {
                 Err(error) if error.code == Code::Unimplemented => {
                     Err("this server has no continuous backup".to_owned())
                 }
-                Err(error) => Err(format!("the cluster names no backup ({}); --backup names one", error_text(&error))),
+                Err(error) => Err(format!("the cluster names no backup ({}); --backup names one", error_text(error))),
             }
         };
         Ok(Source {
@@ -185,7 +220,7 @@ impl Source {
             Point::Time(_) if self.revision_before(point)? >= self.head => Ok(self.head),
             Point::Time(time) => self.clock()?.revision_at(time).map_err(|failure| {
                 let text = format!(
-                    "{}. The newest changes reach it within seconds; a revision always works",
+                    "{}. Give a revision, or wait a few seconds if that time has only just passed",
                     failure.text
                 );
                 Exit::new(ERROR, text)

@@ -11,7 +11,7 @@ use etcdutl::{Ticker, printable, shell_word};
 use serde::Serialize;
 use serde_json::json;
 
-use super::plan::{self, Action, Requests, Step};
+use super::plan::{self, Action, Proposal, Requests, Step};
 use super::selection::{Point, Selection};
 use super::values::{Values, for_terminal, indented};
 use super::writer::{Outcome, Writer};
@@ -33,8 +33,6 @@ struct Report {
     warnings: Vec<String>,
     /// It writes the plan, or continues it.
     command: String,
-    /// It plans the way back.
-    reverse_command: String,
 }
 
 #[derive(Serialize)]
@@ -69,13 +67,12 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         }
     };
     say(report.text(!is_confirmed));
-    if let (Some(problem), false) = (order.exposed_claim, context.flags.flag("controllers-stopped")) {
-        return Err(Exit::new(ERROR, problem));
-    }
     let asks = !is_confirmed && !is_json && std::io::stdin().is_terminal();
     let mut json = json!(report);
     let mut result = Ok(());
-    if writes.is_empty() {
+    if let (Some(problem), false) = (order.exposed_claim, context.flags.flag("controllers-stopped")) {
+        result = Err(Exit::new(ERROR, problem));
+    } else if writes.is_empty() {
         say("There is nothing to write.\n".to_owned());
     } else if is_confirmed || asks && confirm(writes.len())? {
         if !is_confirmed {
@@ -93,11 +90,9 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         (writer.overwrites, writer.waiting) = (true, order.waiting);
         let is_ordered = selection.namespace().is_some();
         result = wait(writer.run(writes.len(), |at| Ok(writes[at].clone()), is_ordered));
-        say(format!(
-            "{}\nTo take this back:\n  {}\n",
-            writer.summary(writes.len()),
-            report.reverse_command
-        ));
+        let reverse = reverse(invocation, &steps, report.plan_revision, writer.revision.max(source.head));
+        say(format!("{}\nTo take this back:\n  {reverse}\n", writer.summary(writes.len())));
+        json["reverseCommand"] = reverse.into();
         json["results"] = writer.results();
         let skipped = writer.count(Outcome::Changed) + writer.count(Outcome::LeaseExpired);
         let problem = writer
@@ -111,6 +106,16 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         print::out(format!("{json}\n").as_bytes());
     }
     result
+}
+
+/// The command that plans the way back. It leaves alone what others write after `end`.
+fn reverse(invocation: &Invocation, steps: &[Step], seen: i64, end: i64) -> String {
+    let flags = [(Action::Create, " --delete-later"), (Action::Delete, " --recreate-leased")];
+    let needed = flags
+        .into_iter()
+        .filter(|(action, _)| steps.iter().any(|step| step.action == *action));
+    let flags = String::from_iter(needed.map(|(_, flag)| flag));
+    command(invocation, &format!("--to={seen} --plan-revision={end}{flags}"))
 }
 
 const WAIT: &str = ", so Kubernetes would delete its objects again: wait until it is gone";
@@ -132,7 +137,7 @@ fn revisions(
         source,
         ..
     }: &Invocation,
-) -> Result<(i64, i64), Exit> {
+) -> Result<(Proposal, i64), Exit> {
     let flags = &context.flags;
     let point = Point::read(flags, "to")?;
     let seen = match flags.int("plan-revision") {
@@ -153,11 +158,20 @@ fn revisions(
             )));
         }
     };
-    match point.map_or_else(|| plan::propose(source, selection, seen), |point| source.revision_at(point))? {
+    let Some(point) = point else {
+        return Ok((plan::propose(source, selection, seen)?, seen));
+    };
+    match source.revision_at(point)? {
         to if to > seen => Err(Exit::arguments(format!(
             "--to is revision {to}, but the plan is for revision {seen}"
         ))),
-        to => Ok((to, seen)),
+        revision => Ok((
+            Proposal {
+                revision,
+                deletions: Vec::new(),
+            },
+            seen,
+        )),
     }
 }
 
@@ -170,7 +184,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     } = invocation;
     let flags = &context.flags;
     let _ticker = Ticker::new("planning");
-    let (to, seen) = revisions(invocation)?;
+    let (Proposal { revision: to, deletions }, seen) = revisions(invocation)?;
     let (then, now, latest) = (
         source.state(selection, to)?,
         source.state(selection, seen)?,
@@ -196,6 +210,10 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let are_stopped = flags.flag("controllers-stopped");
     let mut warnings = objects::lost_volumes(selection, &puts, &latest)?;
     warnings.extend(steps.iter().filter(is_put).filter_map(caveat));
+    warnings.extend(deletions.iter().min().map(|first| {
+        let (count, to) = (deletions.len(), first - 1);
+        format!("this is only the last change. Keys that were deleted before it: {count}. To get those back too, add --to={to}")
+    }));
     if selection.namespace().is_some() && has(Action::Create) && !are_stopped && order.exposed_claim.is_none() {
         warnings.push(objects::OPERATORS.to_owned());
     }
@@ -222,8 +240,6 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         "recreate-leased",
     ];
     let switches = String::from_iter(switches.iter().filter(|name| flags.flag(name)).map(|name| format!(" --{name}")));
-    let reverse = [(Action::Create, " --delete-later"), (Action::Delete, " --recreate-leased")];
-    let reverse = String::from_iter(reverse.into_iter().filter(|(action, _)| has(*action)).map(|(_, flag)| flag));
     let report = Report {
         to_revision: to,
         to_time: source.time_of(to).map(format_millis),
@@ -231,7 +247,6 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         steps: steps.iter().map(show).collect(),
         warnings,
         command: command(invocation, &format!("--to={to} --plan-revision={seen}{switches} --yes")),
-        reverse_command: command(invocation, &format!("--to={seen}{reverse}")),
     };
     Ok(Plan { steps, order, report })
 }
@@ -244,8 +259,14 @@ fn caveat(step: &Step) -> Option<String> {
             "{key} was already being deleted, so it will not stay; etcdctl history shows since when"
         ));
     }
-    let gains_lease = then.lease != 0 && step.now.as_ref().is_some_and(|now| now.lease == 0);
-    gains_lease.then(|| format!("{key} gets its lease back, and keeps it also if you take this undo back"))
+    match (then.lease, step.now.as_ref()?.lease) {
+        (0, 0) => None,
+        (0, _) => Some(format!(
+            "{key} keeps its present lease, and expires with it. To prevent that, put it again"
+        )),
+        (_, 0) => Some(format!("{key} gets its lease back, and keeps it also if you take this undo back")),
+        _ => None,
+    }
 }
 
 /// An undo of the same keys in the same cluster. It holds no password.

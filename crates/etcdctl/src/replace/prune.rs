@@ -23,26 +23,34 @@ async fn member_prune(mut context: Context) -> Result<(), Exit> {
         return Err(Exit::arguments("give the peer URL, name or ID of each member to remove"));
     }
     let words: Vec<String> = (0..context.arguments.len()).map(|at| context.text(at)).collect::<Result<_, _>>()?;
+    if let Some(other) = words.iter().find(|word| word.contains(':') && !word.contains("://")) {
+        return Err(Exit::arguments(format!("{} is not a peer URL", quote(other))));
+    }
     let (mut urls, names): (Vec<_>, Vec<_>) = words.into_iter().partition(|word| word.contains("://"));
     let min_voters = context.flags.uint("min-voters");
     let session = context.connect().await?;
     session.printer().is_json()?;
+    let skip = |word: &str, kind: &str| {
+        let text = format!("Skipped {}: no member has that {kind}.", printable(word));
+        session
+            .printer()
+            .line(&serde_json::json!({"step": "skipped", "member": word}), &text);
+    };
     for name in names {
         let list = session
             .timed_client()
             .member_list(&MemberListRequest { linearizable: true })
             .await?;
-        let unknown = || Exit::arguments(format!("{} is not a peer URL, nor a member's name or ID", quote(&name)));
-        urls.extend(find_member(&list.members, &name)?.ok_or_else(unknown)?.peer_ur_ls.clone());
+        match find_member(&list.members, &name)? {
+            Some(member) => urls.extend(member.peer_ur_ls.clone()),
+            None => skip(&name, "name or ID"),
+        }
     }
     let _ticker = Ticker::new("removing members");
     let removed = prune(&session, &urls, min_voters).await?;
-    for url in urls.iter().filter(|url| !removed.contains(url)) {
-        let text = format!("Skipped {}: no member has that peer URL.", printable(url));
-        session
-            .printer()
-            .line(&serde_json::json!({"step": "skipped", "peerUrl": url}), &text);
-    }
+    urls.iter()
+        .filter(|url| !removed.contains(url))
+        .for_each(|url| skip(url, "peer URL"));
     Ok(())
 }
 

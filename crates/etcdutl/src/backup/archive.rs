@@ -100,14 +100,24 @@ fn failed(error: impl std::fmt::Display) -> Failure {
 }
 
 impl Archive {
-    /// With `cluster`, it ends with that cluster's newest history.
+    /// The cluster may have all that is needed, so a store that is down must not take minutes to tell.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn target(url: &str, logger: Logger) -> Result<Target, Failure> {
+        super::checked(Target::open(url), logger).map(Target::read_only)
+    }
+
+    /// `cluster` is the ID of a running cluster, and the name of its history if it has told that.
     ///
     /// # Errors
     /// The target cannot be listed, or has no such history.
-    pub fn open(url: &str, cluster: Option<u64>, logger: Logger) -> Result<Archive, Failure> {
-        // The cluster may have all that is needed, so a store that is down must not take minutes to tell.
-        let catalog = Catalog::open(super::checked(Target::open(url), logger)?.read_only())?;
-        let last = cluster.map_or_else(|| catalog.select(Until::Newest), |cluster| catalog.select_cluster(cluster))?;
+    pub fn open(target: Target, cluster: Option<(u64, &str)>, logger: Logger) -> Result<Archive, Failure> {
+        let catalog = Catalog::open(target)?;
+        let last = match cluster {
+            Some((id, current)) => catalog.select_cluster(id, current),
+            None => catalog.select(Until::Newest),
+        }?;
         if let Some(denial) = denial(&last) {
             return Err(failed(denial));
         }
@@ -170,10 +180,10 @@ impl Archive {
     /// # Errors
     /// The backup does not know that exactly.
     pub fn revision_at(&self, time: u64) -> Result<i64, Failure> {
-        let selection = self.catalog.select(Until::Time(time))?;
-        let is_past =
-            |it: &Selection| it.history.name == selection.history.name && it.last_index() >= selection.last_index();
-        match selection.dated_revision {
+        let histories = Vec::from_iter(self.lineage.iter().map(|it| &it.history));
+        let (history, mark) = self.catalog.at_time(&histories, time)?;
+        let is_past = |it: &Selection| it.history.name == history.name && it.last_index() >= mark.index;
+        match mark.revision {
             Some(revision) if self.lineage.iter().any(is_past) => Ok(revision),
             _ => Err(Failure::new(format!(
                 "the backup has no revision of this cluster for {}",
@@ -258,13 +268,25 @@ impl Archive {
             has_ended: false,
         };
         let file = TemporaryFile::new()?;
+        let mut index = None;
         for selection in needed {
-            walk.replay(&Replay {
+            index = walk.replay(&Replay {
                 selection,
                 disk: &self.disk,
                 path: &file.path,
                 logger: self.logger,
             })?;
+        }
+        let (last, after) = (&needed[needed.len() - 1], walk.period.through);
+        let through = last.history.highest_revision().min(query.through);
+        // No snapshot follows this hole.
+        if !walk.has_ended && index < Some(last.last_index()) && through > after {
+            walk.period.gaps.push(Gap {
+                after,
+                through,
+                is_restore: false,
+            });
+            walk.period.through = through;
         }
         Ok(walk.period)
     }
@@ -287,7 +309,8 @@ struct Walk<'w> {
 
 impl Walk<'_> {
     /// Replays one history, from the last snapshot that skips no wanted change. After a gap, it resumes at the next.
-    fn replay(&mut self, replay: &Replay<'_>) -> Result<(), Failure> {
+    /// Returns the last entry that it has applied.
+    fn replay(&mut self, replay: &Replay<'_>) -> Result<Option<u64>, Failure> {
         let (history, last) = (&replay.selection.history, replay.selection.last_index());
         let snapshots: &[SnapshotObject] =
             &history.snapshots[..history.snapshots.partition_point(|it| it.index <= last)];
@@ -319,7 +342,7 @@ impl Walk<'_> {
                 |database: &OfflineApplier, mark: Option<&Mark>| self.visit_new(database, mark.and_then(exact_time));
             index = Some(replay.run(&mut snapshot.point(), last, &mut visit)?.index);
         }
-        Ok(())
+        Ok(index)
     }
 
     /// Visits the revisions that the database has gained.

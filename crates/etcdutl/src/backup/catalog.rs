@@ -103,16 +103,19 @@ impl Catalog {
         })
     }
 
-    /// The latest restore point of one cluster.
-    pub(crate) fn select_cluster(&self, cluster: u64) -> Result<Selection, Failure> {
+    /// The latest restore point of one cluster. `current` is the history that it says it writes, if any.
+    pub(crate) fn select_cluster(&self, cluster: u64, current: &str) -> Result<Selection, Failure> {
         let mut histories = self.histories();
         histories.retain(|history| history.cluster() == Some(cluster));
         if histories.is_empty() {
             return Err(Failure::new(format!("{} holds no backup of the cluster {cluster:x}", self.target)));
         }
+        let named = histories
+            .iter()
+            .find(|it| it.name.to_string() == current && !it.snapshots.is_empty());
         Ok(Selection {
             target: self.target.clone(),
-            history: self.newest(&histories)?.clone(),
+            history: named.map_or_else(|| self.newest(&histories), |it| Ok(*it))?.clone(),
             until: Until::Newest,
             dated_revision: None,
         })
@@ -170,7 +173,7 @@ impl Catalog {
         }
     }
 
-    fn at_time<'h>(&self, histories: &[&'h History], time: u64) -> Result<(&'h History, Mark), Failure> {
+    pub(super) fn at_time<'h>(&self, histories: &[&'h History], time: u64) -> Result<(&'h History, Mark), Failure> {
         let mut found = Vec::new();
         for history in histories {
             let matches = match time::find(&self.target, history, time) {

@@ -34,7 +34,7 @@ struct Row {
 /// # Errors
 /// The backup cannot be read.
 pub fn backup_changes(url: &str, filter: &Changes<'_>, format: Format, logger: Logger) -> Result<String, Failure> {
-    let archive = Archive::open(url, None, logger)?;
+    let archive = Archive::open(super::open(url, logger)?, None, logger)?;
     let query = Query {
         selects: &|key| key == filter.key || filter.is_prefix && key.starts_with(filter.key),
         after: filter.since.map_or(0, |since| archive.revision_before(since)),

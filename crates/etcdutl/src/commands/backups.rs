@@ -260,7 +260,9 @@ fn millis_ago(time: Duration) -> Option<u64> {
 
 /// A time with its zone, or a duration before now, in milliseconds since 1970.
 pub fn time_or_duration(text: &str) -> Option<u64> {
-    Moment::read_millis(text).or_else(|| millis_ago(GoDuration::parse_with_days(text).ok()?.to_std()))
+    // A negative duration would mean now.
+    let duration = || Some(GoDuration::parse_with_days(text).ok()?.to_std()).filter(|it| !it.is_zero());
+    Moment::read_millis(text).or_else(|| millis_ago(duration()?))
 }
 
 fn time(flag: &str, text: &str) -> Result<u64, Failure> {

@@ -143,8 +143,8 @@ pub(super) fn record_failure(
         is_error: true,
     };
     let key = if is_recorded(entry.method) { exchange.key() } else { &[] };
-    // Health checks read this key, and take a denial for success.
-    if key == b"health" {
+    // Health checks take a denial for success.
+    if exchange.is_probe() {
         return;
     }
     let failed = Failed {

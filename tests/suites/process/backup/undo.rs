@@ -166,6 +166,66 @@ fn the_dependents_of_an_owned_object_return_after_it() {
 }
 
 #[test]
+fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    shell.ok("for n in 1 2 3; do etcdctl put a/$n 1; done; for n in 1 2 3; do etcdctl del a/$n; done");
+    shell.fails("etcdctl undo a/", "add --prefix");
+    shell.fails("etcdctl history a/1 --since=-3h", "expected a revision");
+    let plan = shell.ok("etcdctl undo --prefix a/");
+    assert!(plan.contains("deleted before it: 2. To get those back too, add --to=4."), "{plan}");
+    let done = shell.follow("etcdctl undo --prefix a/ --to=4");
+    assert_eq!(shell.ok("etcdctl put a/other 1; etcdctl get --prefix a/").matches("a/").count(), 4);
+    shell.follow(last_command(&done));
+    assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/other\n1\n");
+}
+
+#[tokio::test]
+async fn only_the_clusters_own_history_is_its_past() {
+    let mut fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    let file = fixture.dir.path().join("saved.db").display().to_string();
+    Shell(&member).ok(&format!(
+        "etcdctl snapshot save {file}; for n in $(seq 9); do etcdctl put k $n; done"
+    ));
+    back_up(&member).await;
+    assert!(member.terminate().success());
+
+    let (flags, url) = (std::mem::take(&mut fixture.spec.extra), fixture.url.clone());
+    fixture.spec.data = fixture.dir.path().join("founded again");
+    let member = fixture.spec.start();
+    Shell(&member).fails(
+        &format!("etcdctl history k --backup={url}"),
+        "of an earlier cluster with the same ID",
+    );
+    fixture.spec.data = fixture.dir.path().join("restored");
+    Shell(&member).ok(&format!(
+        "etcdutl snapshot restore {file} --data-dir={}",
+        fixture.spec.data.display()
+    ));
+    assert!(member.terminate().success());
+
+    fixture.spec.extra = flags;
+    let member = fixture.spec.start();
+    let shell = Shell(&member);
+    let has_snapshot = || fixture.histories().get(1).is_some_and(|it| it.restorable().is_some());
+    until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
+    // A change has no time if the uploader was starved.
+    let change = loop {
+        let revision = shell.json("etcdctl put k good")["header"]["revision"].take();
+        back_up(&member).await;
+        let change = shell.json(&format!("etcdctl history k --since={revision}"))["changes"][0].take();
+        if change["time"].is_string() {
+            break change;
+        }
+    };
+    shell.ok("etcdctl put k bad");
+    back_up(&member).await;
+    shell.follow(&format!("etcdctl undo k --to={}", change["time"]));
+    assert_eq!(shell.value("k"), "good");
+}
+
+#[test]
 fn a_plan_counts_the_many_keys_that_it_leaves() {
     let (member, _dir) = member_without_backup();
     let shell = Shell(&member);
@@ -212,7 +272,11 @@ fn later_and_leased_keys_change_only_on_request_and_no_lease_is_dropped() {
         let kvs = shell.json("etcdctl get --prefix a/")["kvs"].as_array().unwrap().clone();
         Vec::from_iter(kvs.iter().map(|kv| kv["lease"].as_i64().unwrap_or(0)))
     };
-    shell.follow("etcdctl undo --prefix a/ --to=4");
+    assert!(
+        shell
+            .follow("etcdctl undo --prefix a/ --to=4")
+            .contains("a/held keeps its present lease")
+    );
     assert_eq!((shell.value("a/held"), state()), ("1".to_owned(), vec![lease, 0]));
     let plan = shell.ok("etcdctl undo --prefix a/ --to=4 --delete-later --recreate-leased");
     shell.fails(last_command(&plan), "skip (lease expired) a/gone");

@@ -109,12 +109,7 @@ async fn commands_take_a_members_name_and_print_json() {
         "planned"
     );
     json("move-leader m0");
-    assert_eq!(json("member prune m2")["step"], "removed");
-    assert_eq!(
-        run(member, &["member", "prune", "m2"]).0,
-        Some(128),
-        "a mistyped name must not succeed"
-    );
+    assert_eq!([0, 1].map(|_| json("member prune m2")["step"].take()), ["removed", "skipped"]);
     let removes = async || ensure(run(member, &["member", "remove", "m1"]).0 == Some(0), "it is refused");
     until(removes, || member.log_text()).await;
     assert_eq!(json("member list")["members"][0]["name"], "m0");
