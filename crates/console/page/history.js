@@ -67,7 +67,8 @@ function period({ after, through, gaps, lackOfBackup }, place, go) {
 /** @param {import("./api.js").Change} change */
 function entry({ revision, time, operation, manager, value, diff }) {
   const facts = [`revision ${revision}`, time !== null && date(time), manager && `by ${manager}`, value ? size(value.bytes) : "the value is compacted"];
-  const lines = diff && h("pre", { className: "diff", tabIndex: 0 }, ...diff.map((line) => h("span", TONES[line.charAt(0)] ?? "", `${line}\n`)));
+  const mark = (/** @type {string} */ line) => h("span", TONES[line.charAt(0)] ?? "", line, line.endsWith("\r") && h("span", "return"), "\n");
+  const lines = diff && h("pre", { className: "diff", tabIndex: 0 }, ...diff.map(mark));
   const head = h("p", "", pill(TONES[operation] ?? "neutral", operation), " ", facts.filter(Boolean).join(" · "));
   return h("li", "", head, lines, ...blocks(value, operation === "delete" ? "Deleted value" : "Value", !diff));
 }

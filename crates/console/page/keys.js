@@ -44,7 +44,12 @@ export function keys(root, place) {
   /** @param {string} key */
   function link(key) {
     const properties = { className: "link mono", value: key, ariaCurrent: String(key === text("key")) };
-    return h("button", { ...properties, type: "button", onclick: () => go({ key: [key], through: [] }) }, keyName(key));
+    function open() {
+      if (key !== text("key") || place.has("through")) return go({ key: [key], through: [] });
+      for (const other of [value, history]) other.close();
+      navigate(place);
+    }
+    return h("button", { ...properties, type: "button", onclick: open }, keyName(key));
   }
 
   /**

@@ -72,8 +72,10 @@ impl Object {
 
     /// Whether this version only reports on `previous`. A write of the status can also set annotations.
     pub fn differs_only_in_status(&self, previous: &Object) -> bool {
-        let is_report = self.0["status"] != previous.0["status"]
-            || self.writer(Some(previous)).is_some_and(|entry| entry["subresource"] == "status");
+        let is_report = match self.writer(Some(previous)) {
+            Some(entry) => entry["subresource"] == "status",
+            None => self.0["status"] != previous.0["status"],
+        };
         let [one, other] = [self, previous].map(|object| {
             let mut content = object.content();
             content["status"] = Value::Null;
@@ -186,7 +188,7 @@ mod tests {
     #[test]
     fn the_manager_of_a_version_is_the_one_whose_entry_is_new() {
         let version = |time: &str, ready: bool| {
-            let managers = json!([{"manager": "kubectl", "time": "5"}, {"manager": "kubelet", "time": time}]);
+            let managers = json!([{"manager": "kubectl", "time": "5"}, {"manager": "kubelet", "subresource": "status", "time": time}]);
             Object(json!({"kind": "Pod", "metadata": {"managedFields": managers}, "status": {"ready": ready}}))
         };
         let (first, second) = (version("1", false), version("6", true));

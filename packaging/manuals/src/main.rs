@@ -19,7 +19,7 @@ fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (dir, files) = match &arguments[..] {
         [flag, dir] if flag == "--docs" => (dir, reference::pages()),
-        [dir] => (dir, all()),
+        [dir] if !dir.starts_with('-') => (dir, all()),
         _ => bail!("usage: manuals [--docs] DIRECTORY"),
     };
     for (name, text) in files {

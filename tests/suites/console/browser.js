@@ -173,6 +173,16 @@ async function unalteredText() {
   assert.equal(await page.locator(".diff").textContent(), `  ${start}- C:\temp\n+ C:\\temp\n`);
 }
 
+async function secondClick() {
+  await cluster.put("/clicked", "a");
+  await search("/clicked");
+  await press("/clicked");
+  await sees("version 1");
+  await cluster.put("/clicked", "b");
+  await press("/clicked");
+  await sees("version 2");
+}
+
 async function deletedKeys() {
   const key = "/gone/key";
   for (let n = 0; n < 21; n++) await cluster.put(key, `first life ${n}`);
@@ -423,6 +433,7 @@ try {
   await keyBrowser();
   await unalteredText();
   await secrets();
+  await secondClick();
   await deletedKeys();
   await narrowWindow();
   await keptSettings();

@@ -176,6 +176,7 @@ pub(crate) const SNAPSHOT: Command<Run> = Command {
 Existing keys are kept unless --overwrite is given. Imported keys get new revisions. A key whose lease has expired is \
 skipped.",
             flags: &[
+                super::past::UNUSED_KEY,
                 switch(
                     "controllers-stopped",
                     "confirm that Kubernetes' controllers and operators are stopped",

@@ -15,6 +15,10 @@ const NAMESPACE: Flag = text(
     "select this namespace and its objects; <key> is then the API server's prefix, by default /registry",
 );
 const PREFIX: Flag = switch("prefix", "select all keys with the given prefix");
+pub(super) const UNUSED_KEY: Flag = switch(
+    "allow-unused-encryption-key",
+    "also write values under a Kubernetes encryption key that no current value uses",
+);
 const SECRETS: Flag = switch("show-secrets", "show the data of Secrets");
 
 pub(super) const HISTORY: Command<Run> = Command {
@@ -55,10 +59,7 @@ A key that has changed since the plan is skipped.
   $ etcdctl undo --prefix /app/ --to 10m
   $ etcdctl undo --kubernetes-namespace shop",
     flags: &[
-        switch(
-            "allow-unused-encryption-key",
-            "also write values under a Kubernetes encryption key that no current value uses",
-        ),
+        UNUSED_KEY,
         BACKUP,
         switch(
             "controllers-stopped",
@@ -67,6 +68,10 @@ A key that has changed since the plan is skipped.
         switch("delete-later", "also delete the keys that did not exist at that point"),
         IDENTITY,
         NAMESPACE,
+        text(
+            "plan-checksum",
+            "the checksum that a plan has printed; the undo refuses any other writes",
+        ),
         revision("plan-revision", "the revision that a plan has printed; 0 makes a new plan"),
         PREFIX,
         switch("recreate-leased", "also recreate keys that had a lease, if it still exists"),

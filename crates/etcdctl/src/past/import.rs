@@ -5,10 +5,13 @@ use std::path::Path;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
+use client::Client;
 use etcdutl::{Keys, Ticker, printable};
 use kubernetes::Namespace;
 use serde_json::json;
 
+use super::selection::Selection;
+use super::source::State;
 use super::writer::{Write, Writer};
 use super::{get, get_prefix, objects, unreadable};
 use crate::exit::{ERROR, Exit};
@@ -16,6 +19,19 @@ use crate::{Context, print};
 
 fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
     Ok(file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key"))
+}
+
+async fn check_encryption_keys(file: &Keys, keys: &[KeyValue], client: Client) -> Result<(), Exit> {
+    let mut encrypted = Vec::new();
+    for key in keys {
+        // The name is enough, so the values need not fit into memory.
+        if let Some(name) = kubernetes::encryption_key(&load(file, key)?.value) {
+            encrypted.push((key.key.clone(), name.to_vec()));
+        }
+    }
+    let everything = Selection::Prefix(Bytes::new());
+    print::without_blocking(move || objects::check_encryption_keys(&everything, encrypted, &State::latest(&client)))
+        .await
 }
 
 pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
@@ -73,6 +89,9 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     }
     let session = context.connect().await?;
     let is_json = session.printer().is_json()?;
+    if !context.flags.flag("allow-unused-encryption-key") {
+        check_encryption_keys(&file, &keys, session.timed_client()).await?;
+    }
     let mut writer = Writer::new(session.timed_client(), is_json);
     (writer.overwrites, writer.is_dry_run) = (context.flags.flag("overwrite"), context.flags.flag("dry-run"));
     writer.waiting = order.waiting;

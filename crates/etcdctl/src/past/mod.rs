@@ -50,10 +50,9 @@ async fn run(mut context: Context, command: fn(&Invocation) -> Result<(), Exit>)
     let (is_json, access) = (session.printer().is_json()?, Access::new(context.flags.clone()));
     let first_read = source::probe(&selection, 0);
     let work = move |source: Source| {
-        source
-            .warning
-            .iter()
-            .for_each(|text| print::to_stderr(&format!("Warning: {text}\n")));
+        if let Some(warning) = &source.warning {
+            print::to_stderr(&format!("Warning: {warning}\n"));
+        }
         command(&Invocation {
             context,
             selection,

@@ -115,21 +115,19 @@ pub(super) fn check_namespaces(
     }
 }
 
-/// One value that the API server cannot decrypt makes every list of its resource fail.
+/// One value that the API server cannot decrypt makes every list of its resource fail. `encrypted` has each key
+/// with the name of its value's encryption key.
 pub(super) fn check_encryption_keys(
     selection: &Selection,
-    written: &[KeyValue],
+    encrypted: Vec<(Bytes, Vec<u8>)>,
     current: &State<'_>,
 ) -> Result<(), Exit> {
     let mut uses = BTreeMap::new();
-    for kv in written {
-        if let (Some(name), Some(root)) = (encryption_key(&kv.value), root(selection, &kv.key)) {
+    for (key, name) in encrypted {
+        if let Some(root) = root(selection, &key) {
             // Each resource has its own keys.
-            let resource = kv.key[root.len()..]
-                .split_inclusive(|byte| *byte == b'/')
-                .next()
-                .unwrap_or_default();
-            uses.entry((kv.key.slice(..root.len() + resource.len()), name)).or_insert(&kv.key);
+            let resource = key[root.len()..].split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
+            uses.entry((key.slice(..root.len() + resource.len()), name)).or_insert(key);
         }
     }
     for ((resource, name), key) in uses {
@@ -139,7 +137,7 @@ pub(super) fn check_encryption_keys(
                 ..get_prefix(&resource)
             },
             &mut |kv| {
-                if encryption_key(&kv.value) == Some(name) {
+                if encryption_key(&kv.value) == Some(&name) {
                     ControlFlow::Break(())
                 } else {
                     ControlFlow::Continue(())
@@ -150,8 +148,8 @@ pub(super) fn check_encryption_keys(
             let text = format!(
                 "{} is encrypted under {}, which no current value of {} uses. If every API server still has that key, \
                  add --allow-unused-encryption-key",
-                printable(key),
-                printable(name),
+                printable(&key),
+                printable(&name),
                 printable(&resource)
             );
             return Err(Exit::new(ERROR, text));

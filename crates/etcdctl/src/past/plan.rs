@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::pb::mvccpb::KeyValue;
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use etcdutl::Change;
 use kubernetes::Object;
@@ -12,6 +13,9 @@ use super::selection::Selection;
 use super::source::{Search, Source, State};
 use super::writer::Write;
 use crate::exit::{ERROR, Exit};
+
+const ENCRYPTED: &str = "the value is encrypted at rest, so its last change may be only of its status, or the end of a \
+    deletion that waited for a finalizer. In that case, choose an earlier revision from etcdctl history, and give it as --to";
 
 /// Whether an undo without `--to` may revert this change.
 fn is_candidate(change: &Change, only_deletions: bool) -> bool {
@@ -27,8 +31,31 @@ fn is_candidate(change: &Change, only_deletions: bool) -> bool {
 
 pub(super) struct Proposal {
     pub revision: i64,
-    /// For each key that was deleted by then, as far as the search went: the revision at which its deletion began.
-    pub deletions: Vec<i64>,
+    /// Why an earlier point may be the right one.
+    pub doubts: Vec<String>,
+}
+
+/// When the deletion of a key began, and when that key was created.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Deletion {
+    revision: i64,
+    created: i64,
+}
+
+/// A tool can delete keys one by one. Advises the earliest point at which all keys still existed that were deleted later.
+fn earlier_deletions(mut deletions: Vec<Deletion>, last: i64) -> Option<String> {
+    deletions.sort_unstable();
+    let (mut created, mut count, mut to) = (0, 0, 0);
+    for deletion in deletions.iter().rev() {
+        created = deletion.created.max(created);
+        if deletion.revision <= created {
+            break;
+        }
+        (count, to) = (count + usize::from(deletion.revision < last), deletion.revision - 1);
+    }
+    (count > 0).then(|| {
+        format!("this is only the last change. Keys that were deleted before it: {count}. To get those back too, add --to={to}")
+    })
 }
 
 /// The revision before the last change through `through`, or before the deletion of the namespace began.
@@ -63,7 +90,16 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
         let period = source.changes(search, &mut |change| {
             if is_candidate(&change, namespace.is_some()) {
                 match change.after.as_ref().is_none_or(objects::is_being_deleted) {
-                    true => deleted.insert(change.key.clone(), change.revision),
+                    true => {
+                        let created = change.before.as_ref().map_or(0, |kv| kv.create_revision);
+                        deleted.insert(
+                            change.key.clone(),
+                            Deletion {
+                                revision: change.revision,
+                                created,
+                            },
+                        )
+                    }
                     false => deleted.remove(&change.key),
                 };
                 last = Some(change);
@@ -73,13 +109,17 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
         let gap = period.gaps.iter().rfind(|gap| !gap.is_restore);
         let known_after = gap.map_or(period.after, |gap| gap.through);
         if let Some(last) = last.filter(|last| last.revision > known_after) {
-            if namespace.is_some() && last.before.is_none_or(|kv| Object::read(&kv.value).is_none()) {
+            if namespace.is_some() && last.before.as_ref().is_none_or(|kv| Object::read(&kv.value).is_none()) {
                 let text = "the namespace is encrypted at rest, so the start of its deletion is unknown: give --to";
                 return Err(Exit::new(ERROR, text));
             }
+            let mut doubts = Vec::from_iter(earlier_deletions(deleted.into_values().collect(), last.revision));
+            if last.before.is_some_and(|kv| kubernetes::encryption_key(&kv.value).is_some()) {
+                doubts.push(ENCRYPTED.to_owned());
+            }
             return Ok(Proposal {
                 revision: last.revision - 1,
-                deletions: deleted.into_values().filter(|revision| *revision < last.revision).collect(),
+                doubts,
             });
         }
         through = known_after;
@@ -171,6 +211,20 @@ impl Step {
             planned_at: Some(self.now.as_ref().map_or(0, |kv| kv.mod_revision)),
         })
     }
+}
+
+/// Stands for the writes of a plan. The same two revisions mean other writes in another cluster, or after a restore.
+pub(super) fn checksum(steps: &[Step]) -> String {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    for Write {
+        key, value, planned_at, ..
+    } in steps.iter().filter_map(Step::write)
+    {
+        hash.update(format!("{} {:?} {planned_at:?} ", key.len(), value.as_ref().map(Bytes::len)).as_bytes());
+        hash.update(&key);
+        hash.update(&value.unwrap_or_default());
+    }
+    String::from_iter(hash.finish().as_ref()[..4].iter().map(|byte| format!("{byte:02x}")))
 }
 
 /// A step for each selected key that differs between the two states, by key.

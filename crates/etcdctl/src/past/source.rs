@@ -147,11 +147,16 @@ impl Source {
         } else {
             match &status {
                 Ok(status) if status.target.is_empty() => Err("the member has no --backup-to".to_owned()),
-                Ok(status) => open(&status.target).map_err(|failure| {
-                    warning =
-                        Some(printable(&format!("the backup at {} is not read: {}", status.target, failure.text)));
-                    "the backup cannot be read".to_owned()
-                }),
+                Ok(status) => match open(&status.target) {
+                    Ok(archive) if archive.history() == current => Ok(archive),
+                    // The others can be of an earlier cluster with the same ID.
+                    Ok(_) => Err("the member has not begun its history in the backup".to_owned()),
+                    Err(failure) => {
+                        warning =
+                            Some(printable(&format!("the backup at {} is not read: {}", status.target, failure.text)));
+                        Err("the backup cannot be read".to_owned())
+                    }
+                },
                 Err(error) if error.code == Code::Unimplemented => {
                     Err("this server has no continuous backup".to_owned())
                 }
@@ -355,7 +360,15 @@ pub(super) struct State<'s> {
     file: Option<Keys>,
 }
 
-impl State<'_> {
+impl<'s> State<'s> {
+    pub(super) fn latest(client: &'s Client) -> State<'s> {
+        State {
+            client,
+            revision: 0,
+            file: None,
+        }
+    }
+
     async fn range(&self, request: RangeRequest) -> Result<Vec<KeyValue>, Exit> {
         let request = RangeRequest {
             revision: self.revision,

@@ -168,7 +168,7 @@ fn revisions(
         revision => Ok((
             Proposal {
                 revision,
-                deletions: Vec::new(),
+                doubts: Vec::new(),
             },
             seen,
         )),
@@ -184,7 +184,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     } = invocation;
     let flags = &context.flags;
     let _ticker = Ticker::new("planning");
-    let (Proposal { revision: to, deletions }, seen) = revisions(invocation)?;
+    let (Proposal { revision: to, doubts }, seen) = revisions(invocation)?;
     let (then, now, latest) = (
         source.state(selection, to)?,
         source.state(selection, seen)?,
@@ -195,6 +195,12 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         recreates_leased: flags.flag("recreate-leased"),
     };
     let mut steps = plan::steps(selection, [&then, &now], requests)?;
+    let checksum = plan::checksum(&steps);
+    if flags.given("plan-checksum") && flags.text("plan-checksum") != checksum {
+        let text = "these writes are not those of the plan, so nothing was written. Check that the endpoints are the same, \
+                    or make a new plan";
+        return Err(Exit::new(ERROR, text));
+    }
 
     let is_put = |step: &&Step| matches!(step.action, Action::Create | Action::Overwrite);
     let mut puts = Vec::from_iter(steps.iter().filter(is_put).filter_map(|step| step.then.clone()));
@@ -204,16 +210,16 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     objects::check_namespaces(selection, &puts, &latest, WAIT)?;
     objects::check_namespaces(selection, &puts, &then, &format!(" at revision {to}: choose an earlier point"))?;
     if !flags.flag("allow-unused-encryption-key") {
-        objects::check_encryption_keys(selection, &puts, &latest)?;
+        let encrypted = puts
+            .iter()
+            .filter_map(|kv| Some((kv.key.clone(), kubernetes::encryption_key(&kv.value)?.to_vec())));
+        objects::check_encryption_keys(selection, encrypted.collect(), &latest)?;
     }
     let has = |action| steps.iter().any(|step| step.action == action);
     let are_stopped = flags.flag("controllers-stopped");
     let mut warnings = objects::lost_volumes(selection, &puts, &latest)?;
     warnings.extend(steps.iter().filter(is_put).filter_map(caveat));
-    warnings.extend(deletions.iter().min().map(|first| {
-        let (count, to) = (deletions.len(), first - 1);
-        format!("this is only the last change. Keys that were deleted before it: {count}. To get those back too, add --to={to}")
-    }));
+    warnings.extend(doubts);
     if selection.namespace().is_some() && has(Action::Create) && !are_stopped && order.exposed_claim.is_none() {
         warnings.push(objects::OPERATORS.to_owned());
     }
@@ -246,7 +252,10 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         plan_revision: seen,
         steps: steps.iter().map(show).collect(),
         warnings,
-        command: command(invocation, &format!("--to={to} --plan-revision={seen}{switches} --yes")),
+        command: command(
+            invocation,
+            &format!("--to={to} --plan-revision={seen} --plan-checksum={checksum}{switches} --yes"),
+        ),
     };
     Ok(Plan { steps, order, report })
 }

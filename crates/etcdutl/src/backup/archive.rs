@@ -129,6 +129,11 @@ impl Archive {
         })
     }
 
+    /// The name of the last history.
+    pub fn history(&self) -> String {
+        self.lineage[self.lineage.len() - 1].history.name.to_string()
+    }
+
     /// The first and the last revision of each segment, by the names.
     fn segments(&self) -> impl Iterator<Item = (&Selection, &::backup::SegmentObject, RangeInclusive<i64>)> {
         self.lineage.iter().flat_map(|selection| {
@@ -266,11 +271,11 @@ impl Archive {
             },
             has_begun: false,
             has_ended: false,
+            is_at_hole: false,
         };
         let file = TemporaryFile::new()?;
-        let mut index = None;
         for selection in needed {
-            index = walk.replay(&Replay {
+            walk.replay(&Replay {
                 selection,
                 disk: &self.disk,
                 path: &file.path,
@@ -280,7 +285,7 @@ impl Archive {
         let (last, after) = (&needed[needed.len() - 1], walk.period.through);
         let through = last.history.highest_revision().min(query.through);
         // No snapshot follows this hole.
-        if !walk.has_ended && index < Some(last.last_index()) && through > after {
+        if !walk.has_ended && walk.is_at_hole && through > after {
             walk.period.gaps.push(Gap {
                 after,
                 through,
@@ -305,12 +310,13 @@ struct Walk<'w> {
     period: Period,
     has_begun: bool,
     has_ended: bool,
+    /// The last replay has ended before its history.
+    is_at_hole: bool,
 }
 
 impl Walk<'_> {
     /// Replays one history, from the last snapshot that skips no wanted change. After a gap, it resumes at the next.
-    /// Returns the last entry that it has applied.
-    fn replay(&mut self, replay: &Replay<'_>) -> Result<Option<u64>, Failure> {
+    fn replay(&mut self, replay: &Replay<'_>) -> Result<(), Failure> {
         let (history, last) = (&replay.selection.history, replay.selection.last_index());
         let snapshots: &[SnapshotObject] =
             &history.snapshots[..history.snapshots.partition_point(|it| it.index <= last)];
@@ -327,7 +333,7 @@ impl Walk<'_> {
             if !std::mem::replace(&mut self.has_begun, true) {
                 self.period.after = after.max(through);
             } else if is_restore || through > after {
-                let through = through.max(after);
+                let (is_restore, through) = (is_restore && !(self.is_at_hole && through > after), through.max(after));
                 self.period.gaps.push(Gap {
                     after,
                     through,
@@ -342,7 +348,8 @@ impl Walk<'_> {
                 |database: &OfflineApplier, mark: Option<&Mark>| self.visit_new(database, mark.and_then(exact_time));
             index = Some(replay.run(&mut snapshot.point(), last, &mut visit)?.index);
         }
-        Ok(index)
+        self.is_at_hole = index < Some(last);
+        Ok(())
     }
 
     /// Visits the revisions that the database has gained.

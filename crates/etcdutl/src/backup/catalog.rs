@@ -107,15 +107,18 @@ impl Catalog {
     pub(crate) fn select_cluster(&self, cluster: u64, current: &str) -> Result<Selection, Failure> {
         let mut histories = self.histories();
         histories.retain(|history| history.cluster() == Some(cluster));
-        if histories.is_empty() {
-            return Err(Failure::new(format!("{} holds no backup of the cluster {cluster:x}", self.target)));
-        }
-        let named = histories
-            .iter()
-            .find(|it| it.name.to_string() == current && !it.snapshots.is_empty());
+        // Before its first snapshot, it still leads to its parents.
+        let is_current = |it: &&History| it.name.to_string() == current && self.target.history().is_none();
+        let history = match self.all.iter().find(is_current) {
+            Some(history) => history,
+            None if histories.is_empty() => {
+                return Err(Failure::new(format!("{} holds no backup of the cluster {cluster:x}", self.target)));
+            }
+            None => self.newest(&histories)?,
+        };
         Ok(Selection {
             target: self.target.clone(),
-            history: named.map_or_else(|| self.newest(&histories), |it| Ok(*it))?.clone(),
+            history: history.clone(),
             until: Until::Newest,
             dated_revision: None,
         })

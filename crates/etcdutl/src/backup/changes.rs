@@ -18,6 +18,7 @@ pub struct Changes<'c> {
     pub is_prefix: bool,
     /// Milliseconds since 1970.
     pub since: Option<u64>,
+    pub first_revision: i64,
 }
 
 #[derive(serde::Serialize)]
@@ -37,7 +38,9 @@ pub fn backup_changes(url: &str, filter: &Changes<'_>, format: Format, logger: L
     let archive = Archive::open(super::open(url, logger)?, None, logger)?;
     let query = Query {
         selects: &|key| key == filter.key || filter.is_prefix && key.starts_with(filter.key),
-        after: filter.since.map_or(0, |since| archive.revision_before(since)),
+        after: filter
+            .since
+            .map_or((filter.first_revision - 1).max(0), |since| archive.revision_before(since)),
         through: i64::MAX,
     };
     let mut rows = Vec::new();

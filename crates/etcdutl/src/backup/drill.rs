@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ::backup::Point;
+use ::backup::{History, Point};
 use compat::gojson;
 use lifecycle::OfflineApplier;
 use mvcc::HashKv;
@@ -50,7 +50,11 @@ impl Report {
     fn run(&mut self, disk: &DynDisk, url: &str, until: Until, logger: Logger) -> Result<(), Failure> {
         let (started, file) = (Instant::now(), TemporaryFile::new()?);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let selection = Catalog::open(super::open(url, logger)?)?.select(until)?;
+        let catalog = Catalog::open(super::open(url, logger)?)?;
+        let selection = catalog.select(until)?;
+        if until == Until::Newest && catalog.target.history().is_none() {
+            self.problems.extend(empty_successor(&catalog, &selection.history));
+        }
         let reached = selection.fetch(disk, &file.path, logger)?;
         self.restored = Some(reached);
         self.duration_seconds = Some(started.elapsed().as_millis() as f64 / 1e3);
@@ -97,6 +101,16 @@ impl Report {
             .map(|line| line + "\n")
             .collect()
     }
+}
+
+/// The problem if the cluster has left `restored` for a history that restores nothing.
+fn empty_successor(catalog: &Catalog, restored: &History) -> Option<String> {
+    let succeeds = |it: &&History| it.link_to(restored.name).is_some_and(|link| restored.tip() <= link.tip);
+    let name = catalog.all.iter().filter(succeeds).find(|it| it.snapshots.is_empty())?.name;
+    Some(format!(
+        "the cluster has moved on to the history {name}, which has no snapshot. See etcdctl backup status; if that cluster \
+         is gone, delete the history with etcdutl backup retire"
+    ))
 }
 
 /// Compares the restored database with the cluster's own records of its state: its snapshots, and the revision at the

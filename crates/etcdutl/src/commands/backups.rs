@@ -71,7 +71,7 @@ pub(crate) const BACKUP: Command<Run> = Command {
                     "since",
                     Kind::Text,
                     "",
-                    "Show only changes after this time, or within a duration such as 3h or 2d; empty shows all",
+                    "Show only changes from this revision or time on, or within a duration such as 3h or 2d; empty shows all",
                 ),
             ],
             run: Some(run_history),
@@ -237,13 +237,16 @@ fn run_drill(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
 
 fn run_history(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let format = Format::parse(flags.text("write-out"))?;
+    let (since, first_revision) = match (flags.text("since"), flags.text("since").parse()) {
+        ("", _) => (None, 0),
+        (_, Ok(revision @ 1..)) => (None, revision),
+        (text, _) => (Some(time("since", text)?), 0),
+    };
     let filter = Changes {
         key: arguments[1].as_bytes(),
         is_prefix: flags.flag("prefix"),
-        since: match flags.text("since") {
-            "" => None,
-            text => Some(time("since", text)?),
-        },
+        since,
+        first_revision,
     };
     backup::backup_changes(&url(&arguments[0], flags), &filter, format, log::log_line)
 }

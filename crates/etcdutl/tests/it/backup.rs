@@ -117,7 +117,12 @@ fn history_shows_each_change_of_a_key() {
         let (key, since) = (key.as_bytes(), None);
         let text = etcdutl::backup_changes(
             &fixture.url,
-            &Changes { key, is_prefix, since },
+            &Changes {
+                key,
+                is_prefix,
+                since,
+                first_revision: 0,
+            },
             Format::Json,
             etcdutl::log_nowhere,
         );

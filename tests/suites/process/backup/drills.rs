@@ -60,6 +60,8 @@ async fn a_drill_passes_an_intact_backup_and_fails_at_a_hole_of_one_entry() {
         "the hole precedes the newest snapshot"
     );
     assert_drill_fails(&[&fixture.url], &format!("the entries {0} to {0} are missing", segment.first));
+    let text = tool("etcdutl", &["backup", "history", &fixture.url, "key", "--since=2"]);
+    assert!(text.contains(&format!("{last}, ")), "{text}");
     assert_drill_fails(&[&format!("{}-absent", fixture.url)], "absent");
 }
 
@@ -158,4 +160,41 @@ async fn the_changes_before_a_new_key_are_listed_if_the_old_key_is_given() {
 
     fs::write(fixture.object(&fixture.histories()[0].snapshots[0].file), "corrupt").unwrap();
     assert!(tool("etcdutl", &["backup", "history", url, "key", old, new]).contains("Error: "));
+}
+
+#[tokio::test]
+async fn after_a_restore_lost_objects_are_reported_as_lost() {
+    let mut fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let (_, lost, _) = (back_up(&member).await, back_up(&member).await, back_up(&member).await);
+    assert!(member.terminate().success());
+    fixture.spec.data = fixture.dir.path().join("restored");
+    let options = Restore {
+        bump_revision: 1000,
+        mark_compacted: true,
+        ..restore_options(&fixture.url, &fixture.spec.data, Until::Newest)
+    };
+    restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+    let member = fixture.spec.start();
+    let has_snapshot = || fixture.histories().get(1).is_some_and(|it| it.restorable().is_some());
+    until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
+    assert!(member.terminate().success());
+    let [parent, child] = <[_; 2]>::try_from(fixture.histories()).unwrap();
+    let segment = parent.segments.iter().find(|it| it.summary().unwrap().revision == lost).unwrap();
+    let (hole, aside) = (fixture.object(&segment.file), fixture.dir.path().join("aside"));
+    fs::rename(&hole, &aside).unwrap();
+    for url in [fixture.url.clone(), format!("{}/{}", fixture.url, parent.name)] {
+        let text = tool("etcdutl", &["backup", "history", &url, "key"]);
+        assert!(text.contains(&format!("changes after revision {} and through", lost - 1)), "{text}");
+    }
+    fs::rename(aside, hole).unwrap();
+
+    let files = child
+        .snapshots
+        .iter()
+        .map(|it| &it.file)
+        .chain(child.segments.iter().map(|it| &it.file));
+    files.for_each(|file| fs::remove_file(fixture.dir.path().join(format!("target/{}/{file}", child.name))).unwrap());
+    assert_drill_fails(&[&fixture.url], "which has no snapshot");
 }

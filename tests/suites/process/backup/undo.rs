@@ -169,12 +169,13 @@ fn the_dependents_of_an_owned_object_return_after_it() {
 fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
     let (member, _dir) = member_without_backup();
     let shell = Shell(&member);
+    shell.ok("etcdctl put a/unrelated 1; etcdctl del a/unrelated");
     shell.ok("for n in 1 2 3; do etcdctl put a/$n 1; done; for n in 1 2 3; do etcdctl del a/$n; done");
     shell.fails("etcdctl undo a/", "add --prefix");
     shell.fails("etcdctl history a/1 --since=-3h", "expected a revision");
     let plan = shell.ok("etcdctl undo --prefix a/");
-    assert!(plan.contains("deleted before it: 2. To get those back too, add --to=4."), "{plan}");
-    let done = shell.follow("etcdctl undo --prefix a/ --to=4");
+    assert!(plan.contains("deleted before it: 2. To get those back too, add --to=6."), "{plan}");
+    let done = shell.follow("etcdctl undo --prefix a/ --to=6");
     assert_eq!(shell.ok("etcdctl put a/other 1; etcdctl get --prefix a/").matches("a/").count(), 4);
     shell.follow(last_command(&done));
     assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/other\n1\n");
@@ -223,6 +224,59 @@ async fn only_the_clusters_own_history_is_its_past() {
     back_up(&member).await;
     shell.follow(&format!("etcdctl undo k --to={}", change["time"]));
     assert_eq!(shell.value("k"), "good");
+}
+
+#[test]
+fn a_printed_command_writes_nothing_in_another_cluster() {
+    let clusters = ["a", "z"].map(|key| {
+        let started = member_without_backup();
+        Shell(&started.0).ok(&format!("etcdctl put {key} 1; etcdctl put {key} 2"));
+        started
+    });
+    let [planned, other] = clusters.each_ref().map(|(member, _)| Shell(member));
+    other.fails(last_command(&planned.ok("etcdctl undo --prefix ''")), "not those of the plan");
+    assert_eq!(other.revision(), 3);
+}
+
+#[test]
+fn an_import_and_an_undo_doubt_an_encrypted_value() {
+    let (member, dir) = member_without_backup();
+    let (shell, file, key) = (
+        Shell(&member),
+        dir.path().join("saved.db").display().to_string(),
+        "/registry/secrets/shop/a",
+    );
+    shell.ok(&format!(
+        "etcdctl put {key} k8s:enc:aescbc:v1:old:...; etcdctl snapshot save {file}; etcdctl del {key}"
+    ));
+    let import = format!("etcdctl snapshot import {file} --kubernetes-namespace=shop");
+    shell.fails(&import, "add --allow-unused-encryption-key");
+    assert!(
+        shell
+            .ok(&format!("etcdctl undo {key} --allow-unused-encryption-key"))
+            .contains("waited for a finalizer")
+    );
+    assert!(shell.ok(&format!("{import} --allow-unused-encryption-key")).contains("1 created"));
+}
+
+#[tokio::test]
+async fn a_cluster_that_uploads_nothing_has_no_past_in_the_backup() {
+    use age::secrecy::ExposeSecret as _;
+    let (key, mut fixture) = (age::pq::Identity::generate(), BackupMember::new(&[]));
+    let (identity, plain) = (fixture.dir.path().join("backup.key"), fixture.spec.extra.clone());
+    fs::write(&identity, key.to_string().expose_secret()).unwrap();
+    fixture.spec.extra.push(format!("--backup-recipients={}", key.to_public()));
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    assert!(member.terminate().success());
+    fixture.spec.data = fixture.dir.path().join("founded again");
+    fixture.spec.extra.clear();
+    assert!(fixture.spec.start().terminate().success());
+    // It sends no plain text to an encrypted target.
+    fixture.spec.extra = plain;
+    let member = fixture.spec.start();
+    let history = format!("etcdctl history key --since=1h --identity={}", identity.display());
+    Shell(&member).fails(&history, "has not begun its history");
 }
 
 #[test]
