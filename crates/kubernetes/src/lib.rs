@@ -14,4 +14,4 @@ mod protobuf;
 
 pub use compression::expand;
 pub use object::{Object, encryption_key, is_secret};
-pub use order::{Namespace, Ownership, UNOWNED_PASSIVE, have_owned_owners, is_claim, ranks};
+pub use order::{Namespace, Ownership, UNOWNED_PASSIVE, have_other_owners, have_owned_owners, is_claim, ranks};

@@ -91,6 +91,13 @@ pub fn have_owned_owners(objects: &[Option<Ownership>]) -> Vec<bool> {
     objects.iter().map(|object| object.as_ref().is_some_and(has_one)).collect()
 }
 
+/// Whether each object has an owner that is not among the objects.
+pub fn have_other_owners(objects: &[Option<Ownership>]) -> Vec<bool> {
+    let present: HashSet<&String> = objects.iter().flatten().map(|object| &object.uid).collect();
+    let has_one = |object: &Ownership| object.owners.iter().any(|owner| !present.contains(owner));
+    objects.iter().map(|object| object.as_ref().is_some_and(has_one)).collect()
+}
+
 pub fn is_claim(key: &[u8]) -> bool {
     key.rsplit(|byte| *byte == b'/').nth(2) == Some(b"persistentvolumeclaims")
 }

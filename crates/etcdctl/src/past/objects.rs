@@ -1,6 +1,7 @@
 //! What Kubernetes needs so that its objects return, and stay.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::ControlFlow;
 
 use api::pb::etcdserverpb::RangeRequest;
@@ -92,14 +93,19 @@ pub(super) fn check_namespaces(
     let objects = written
         .iter()
         .filter(|kv| encryption_key(&kv.value).is_some() || Object::read(&kv.value).is_some());
-    let namespaces = objects.filter_map(|kv| {
-        let root = root(selection, &kv.key)?;
-        let name = match Vec::from_iter(kv.key[root.len()..].split(|byte| *byte == b'/'))[..] {
-            [b"namespaces", name] | [_, .., name, _] => name,
-            _ => return None,
-        };
-        Some(Bytes::from([root, b"namespaces/", name].concat()))
-    });
+    let mut namespaces = Vec::new();
+    for kv in objects {
+        let Some(root) = root(selection, &kv.key) else { continue };
+        let parts = Vec::from_iter(kv.key[root.len()..].split_inclusive(|byte| *byte == b'/'));
+        match parts[..] {
+            [b"namespaces/", _] => namespaces.push(kv.key.clone()),
+            // The prefix may be longer than `root`.
+            [ref directories @ .., name, _] => namespaces.extend((0..directories.len()).map(|depth| {
+                Bytes::from([root, &directories[..depth].concat(), b"namespaces/", &name[..name.len() - 1]].concat())
+            })),
+            _ => {}
+        }
+    }
     let namespaces = Vec::from_iter(BTreeSet::from_iter(namespaces));
     let unchecked =
         |exit: Exit| Exit::new(ERROR, format!("cannot read the namespaces of these objects: {}", exit.message));
@@ -125,9 +131,14 @@ pub(super) fn check_encryption_keys(
     let mut uses = BTreeMap::new();
     for (key, name) in encrypted {
         if let Some(root) = root(selection, &key) {
-            // Each resource has its own keys.
-            let resource = key[root.len()..].split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
-            uses.entry((key.slice(..root.len() + resource.len()), name)).or_insert(key);
+            // Each resource has its own keys. A custom one follows its group, and precedes the namespace and the name.
+            let parts = Vec::from_iter(key[root.len()..].split_inclusive(|byte| *byte == b'/'));
+            let shortest = 1 + usize::from(parts.first().is_some_and(|part| part.contains(&b'.')));
+            let resource = parts
+                .iter()
+                .take(parts.len().saturating_sub(2).max(shortest))
+                .map(|part| part.len());
+            uses.entry((key.slice(..root.len() + resource.sum::<usize>()), name)).or_insert(key);
         }
     }
     for ((resource, name), key) in uses {
@@ -186,5 +197,48 @@ pub(super) fn lost_volumes(
             ));
         }
     }
+    Ok(remarks)
+}
+
+/// A remark if an owner of these objects is not among them.
+pub(super) fn foreign_owner(created: &[&KeyValue]) -> Option<String> {
+    let objects = Vec::from_iter(created.iter().map(|kv| Ownership::read(&kv.value)));
+    let mut orphans = created.iter().zip(kubernetes::have_other_owners(&objects)).filter(|(_, has)| *has);
+    let key = printable(&orphans.next()?.0.key);
+    Some(format!(
+        "{key} has an owner that this plan does not create (further such objects: {}). If that owner is deleted, undo \
+         that first, or the garbage collector deletes the object again",
+        orphans.count()
+    ))
+}
+
+/// A remark on each Service whose cluster IP another one has now.
+pub(super) fn taken_addresses(created: &[&KeyValue], current: &State<'_>) -> Result<Vec<String>, Exit> {
+    let address = |kv: &KeyValue| {
+        let service = Object::read(&kv.value).filter(|object| object.text("/kind") == "Service")?;
+        service.text("/spec/clusterIP").parse::<IpAddr>().ok()
+    };
+    let services = BTreeMap::from_iter(created.iter().filter_map(|kv| Some((address(kv)?, &kv.key))));
+    let Some(key) = services.values().next() else {
+        return Ok(Vec::new());
+    };
+    // Without the namespace and the name.
+    let resource = key.rsplitn(3, |byte| *byte == b'/').last().map_or(0, <[u8]>::len);
+    let all = RangeRequest {
+        limit: PAGE_VALUES,
+        ..get_prefix(&key.slice(..key.len().min(resource + 1)))
+    };
+    let mut remarks = Vec::new();
+    current.scan(all, &mut |kv| {
+        if let Some((address, key)) = address(&kv).and_then(|it| services.get_key_value(&it))
+            && **key != kv.key
+        {
+            let (key, other) = (printable(key), printable(&kv.key));
+            remarks.push(format!(
+                "{key} has the cluster IP {address}, which {other} has now. Create one of them again with kubectl"
+            ));
+        }
+        ControlFlow::Continue(())
+    })?;
     Ok(remarks)
 }

@@ -213,6 +213,13 @@ impl Step {
     }
 }
 
+/// Drops the steps whose keys have another value now than in this state.
+pub(super) fn keep_unchanged(steps: &mut Vec<Step>, state: &State<'_>) -> Result<(), Exit> {
+    let mut earlier = state.load(&Vec::from_iter(steps.iter().map(|step| step.key.clone())))?.into_iter();
+    steps.retain(|step| earlier.next().flatten().map(|kv| kv.value).as_ref() == step.now.as_ref().map(|kv| &kv.value));
+    Ok(())
+}
+
 /// Stands for the writes of a plan. The same two revisions mean other writes in another cluster, or after a restore.
 pub(super) fn checksum(steps: &[Step]) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);

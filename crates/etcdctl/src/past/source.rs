@@ -150,7 +150,9 @@ impl Source {
                 Ok(status) => match open(&status.target) {
                     Ok(archive) if archive.history() == current => Ok(archive),
                     // The others can be of an earlier cluster with the same ID.
-                    Ok(_) => Err("the member has not begun its history in the backup".to_owned()),
+                    Ok(_) => {
+                        Err("this member has not begun its history in the backup; another one may have".to_owned())
+                    }
                     Err(failure) => {
                         warning =
                             Some(printable(&format!("the backup at {} is not read: {}", status.target, failure.text)));
@@ -160,7 +162,10 @@ impl Source {
                 Err(error) if error.code == Code::Unimplemented => {
                     Err("this server has no continuous backup".to_owned())
                 }
-                Err(error) => Err(format!("the cluster names no backup ({}); --backup names one", error_text(error))),
+                Err(error) => Err(format!(
+                    "the cluster does not name its backup ({}); --backup names one",
+                    error_text(error)
+                )),
             }
         };
         Ok(Source {

@@ -90,7 +90,7 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         (writer.overwrites, writer.waiting) = (true, order.waiting);
         let is_ordered = selection.namespace().is_some();
         result = wait(writer.run(writes.len(), |at| Ok(writes[at].clone()), is_ordered));
-        let reverse = reverse(invocation, &steps, report.plan_revision, writer.revision.max(source.head));
+        let reverse = reverse(invocation, &steps, &report);
         say(format!("{}\nTo take this back:\n  {reverse}\n", writer.summary(writes.len())));
         json["reverseCommand"] = reverse.into();
         json["results"] = writer.results();
@@ -108,17 +108,21 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
     result
 }
 
-/// The command that plans the way back. It leaves alone what others write after `end`.
-fn reverse(invocation: &Invocation, steps: &[Step], seen: i64, end: i64) -> String {
+/// The command that plans the way back. It leaves alone what others have written.
+fn reverse(invocation: &Invocation, steps: &[Step], report: &Report) -> String {
     let flags = [(Action::Create, " --delete-later"), (Action::Delete, " --recreate-leased")];
     let needed = flags
         .into_iter()
         .filter(|(action, _)| steps.iter().any(|step| step.action == *action));
     let flags = String::from_iter(needed.map(|(_, flag)| flag));
-    command(invocation, &format!("--to={seen} --plan-revision={end}{flags}"))
+    command(
+        invocation,
+        &format!("--from={} --to={}{flags}", report.to_revision, report.plan_revision),
+    )
 }
 
-const WAIT: &str = ", so Kubernetes would delete its objects again: wait until it is gone";
+const WAIT: &str = ", so Kubernetes would delete its objects again: wait until it is gone. If it stays, \
+    kubectl describe namespace names the finalizers that hold it";
 
 fn confirm(count: usize) -> Result<bool, Exit> {
     print::out(format!("Write {count} of the keys? [y/N] ").as_bytes());
@@ -195,6 +199,10 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         recreates_leased: flags.flag("recreate-leased"),
     };
     let mut steps = plan::steps(selection, [&then, &now], requests)?;
+    let from = Point::read(flags, "from")?.map(|point| source.revision_at(point)).transpose()?;
+    if let Some(from) = from {
+        plan::keep_unchanged(&mut steps, &source.state(selection, from)?)?;
+    }
     let checksum = plan::checksum(&steps);
     if flags.given("plan-checksum") && flags.text("plan-checksum") != checksum {
         let text = "these writes are not those of the plan, so nothing was written. Check that the endpoints are the same, \
@@ -219,6 +227,10 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let are_stopped = flags.flag("controllers-stopped");
     let mut warnings = objects::lost_volumes(selection, &puts, &latest)?;
     warnings.extend(steps.iter().filter(is_put).filter_map(caveat));
+    let is_creation = |step: &&Step| step.action == Action::Create;
+    let created = Vec::from_iter(steps.iter().filter(is_creation).filter_map(|step| step.then.as_ref()));
+    warnings.extend(objects::foreign_owner(&created));
+    warnings.extend(objects::taken_addresses(&created, &latest)?);
     warnings.extend(doubts);
     if selection.namespace().is_some() && has(Action::Create) && !are_stopped && order.exposed_claim.is_none() {
         warnings.push(objects::OPERATORS.to_owned());
@@ -245,7 +257,9 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         "delete-later",
         "recreate-leased",
     ];
-    let switches = String::from_iter(switches.iter().filter(|name| flags.flag(name)).map(|name| format!(" --{name}")));
+    let mut switches =
+        String::from_iter(switches.iter().filter(|name| flags.flag(name)).map(|name| format!(" --{name}")));
+    switches.extend(from.map(|from| format!(" --from={from}")));
     let report = Report {
         to_revision: to,
         to_time: source.time_of(to).map(format_millis),

@@ -1,5 +1,6 @@
 //! Values, and their differences, as text.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use api::pb::mvccpb::KeyValue;
@@ -73,8 +74,8 @@ impl Values {
             };
             return vec![remark.to_owned()];
         }
-        let [old, new] = lines.each_ref().map(|lines| Vec::from_iter(lines.iter().map(String::as_str)));
-        let diff = TextDiff::configure().timeout(DIFF_TIME).diff_slices(&old, &new);
+        let [before, after] = lines.each_ref().map(|lines| Vec::from_iter(lines.iter().map(String::as_str)));
+        let diff = TextDiff::configure().timeout(DIFF_TIME).diff_slices(&before, &after);
         let mut shown = Vec::new();
         for group in diff.grouped_ops(CONTEXT_LINES) {
             shown.extend((!shown.is_empty()).then(|| "  ...".to_owned()));
@@ -87,7 +88,24 @@ impl Values {
                 shown.push(format!("{sign} {}", change.value()));
             }
         }
+        if let (Some(old), Some(new)) = (old, new)
+            && self.hidden_lines(old) != self.hidden_lines(new)
+        {
+            shown.push("  (hidden data differs too)".to_owned());
+        }
         shown
+    }
+
+    fn hidden_lines(self, kv: &KeyValue) -> Vec<String> {
+        if !self.hides(kv, Object::read(&kv.value).as_ref()) {
+            return Vec::new();
+        }
+        let (shown, mut all) = (
+            HashSet::<String>::from_iter(self.lines(kv)),
+            Values { shows_secrets: true }.lines(kv),
+        );
+        all.retain(|line| !shown.contains(line));
+        all
     }
 }
 

@@ -78,8 +78,6 @@ pub(super) struct Writer {
     /// Whether each lease still exists.
     leases: HashMap<i64, bool>,
     counts: [usize; 8],
-    /// Of the last transaction.
-    pub revision: i64,
     /// The first key whose refusal makes the command fail, with the reason.
     pub refusal: Option<String>,
 }
@@ -103,7 +101,6 @@ impl Writer {
             results: is_json.then(Vec::new),
             leases: HashMap::new(),
             counts: [0; 8],
-            revision: 0,
             refusal: None,
         }
     }
@@ -200,7 +197,7 @@ impl Writer {
     }
 
     /// Returns whether the comparisons held.
-    async fn write(&mut self, write: &TxnRequest, needs_condition: bool) -> Result<bool, api::Status> {
+    async fn write(&self, write: &TxnRequest, needs_condition: bool) -> Result<bool, api::Status> {
         match (self.client.txn(write).await, &write.success[..]) {
             // The largest value that a put accepts does not fit a transaction.
             (
@@ -211,11 +208,7 @@ impl Writer {
                     },
                 ],
             ) if !needs_condition && error.is(Error::RequestTooLarge) => self.client.put(put).await.map(|_| true),
-            (result, _) => {
-                let response = result?;
-                self.revision = response.header.unwrap_or_default().revision;
-                Ok(response.succeeded)
-            }
+            (result, _) => Ok(result?.succeeded),
         }
     }
 

@@ -203,9 +203,11 @@ impl Archive {
             let (selection, segment, revisions) = self.segments().filter(|it| it.2.contains(&revision)).last()?;
             (dates.revisions, dates.marks) = (Some(revisions), Vec::new());
             match download::segment(&selection.target, selection.history.name, segment) {
-                Ok(segment) => dates
-                    .marks
-                    .extend(segment.marks.iter().filter_map(|it| Some((it.revision?, exact_time(it))))),
+                Ok(segment) => {
+                    // After a restore, the later revisions are those of other changes.
+                    let kept = segment.marks.iter().filter(|it| it.index <= selection.last_index());
+                    dates.marks.extend(kept.filter_map(|it| Some((it.revision?, exact_time(it)))));
+                }
                 // The changes themselves may come from the cluster.
                 Err(error) if !std::mem::replace(&mut dates.has_warned, true) => {
                     (self.logger)(
@@ -333,7 +335,9 @@ impl Walk<'_> {
             if !std::mem::replace(&mut self.has_begun, true) {
                 self.period.after = after.max(through);
             } else if is_restore || through > after {
-                let (is_restore, through) = (is_restore && !(self.is_at_hole && through > after), through.max(after));
+                // The restored cluster may have made changes, and compacted them, before its first snapshot.
+                let lacks_none = through <= after || !self.is_at_hole && is_raised_to(opened.store(), through)?;
+                let (is_restore, through) = (is_restore && lacks_none, through.max(after));
                 self.period.gaps.push(Gap {
                     after,
                     through,
@@ -384,6 +388,18 @@ impl Walk<'_> {
             ControlFlow::Continue(())
         })
     }
+}
+
+/// Whether a restore has set the store to this revision, which it does with a record that has no key.
+fn is_raised_to(store: &mvcc::Store, revision: i64) -> Result<bool, Failure> {
+    let [from, to] = [revision, revision + 1].map(|revision| Revision::new(revision, 0).to_key());
+    let mut is_raised = false;
+    let scanned = store.backend().view().scan(Bucket::Key, &from, &to, &mut |_, stored| {
+        is_raised = Kv::parse(stored).is_ok_and(|kv| kv.key.is_empty());
+        ControlFlow::Break(())
+    });
+    scanned.map_err(failed)?;
+    Ok(is_raised)
 }
 
 fn change(store: &mvcc::Store, at: RevisionKey, stored: &[u8]) -> Result<Change, mvcc::MvccError> {

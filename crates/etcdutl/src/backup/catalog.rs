@@ -1,6 +1,7 @@
 //! A target's histories, their lineage, and which one holds a restore point. If that is ambiguous, the operator must
 //! choose.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::backup::{FORMAT, History, HistoryName, Mark, Match, Point, Relation, Target, format_millis, is_request};
@@ -27,6 +28,8 @@ pub(crate) struct Selection {
     pub until: Until,
     /// The revision that the marks give for the requested time. The replay must arrive at it.
     pub dated_revision: Option<i64>,
+    /// The errors of the unusable objects that a replay has done without.
+    pub bypassed: RefCell<Vec<String>>,
 }
 
 impl Selection {
@@ -100,6 +103,7 @@ impl Catalog {
             history: history.clone(),
             until,
             dated_revision,
+            bypassed: RefCell::default(),
         })
     }
 
@@ -121,6 +125,7 @@ impl Catalog {
             history: history.clone(),
             until: Until::Newest,
             dated_revision: None,
+            bypassed: RefCell::default(),
         })
     }
 
@@ -139,6 +144,7 @@ impl Catalog {
                 history: (*parent).clone(),
                 until: Until::Index(last.min(parent.tip())),
                 dated_revision: None,
+                bypassed: RefCell::default(),
             })
         };
         let mut lineage = Vec::from_iter(std::iter::successors(Some(selection), parent_of));

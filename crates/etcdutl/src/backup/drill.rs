@@ -60,8 +60,7 @@ impl Report {
         self.duration_seconds = Some(started.elapsed().as_millis() as f64 / 1e3);
         self.age_seconds = Some(now.saturating_sub(Duration::from_millis(reached.time)).as_secs());
         status::check_pages(&files::open_to_read(disk, &file.path)?.begin_read())?;
-        self.evidence
-            .push("the objects match their checksums, and the database's pages are intact".to_owned());
+        self.evidence.push("the database's pages are intact".to_owned());
         let missing = verify::missing_entries(&selection.target, &selection.history, false)?;
         if missing.is_empty() {
             self.evidence.push("the history lacks no Raft entry".to_owned());
@@ -74,6 +73,12 @@ impl Report {
             logger,
         };
         let confirmed = confirm(&replay, reached)?;
+        // A restore does without them, but the backup has lost its margin.
+        let bypassed = selection.bypassed.take();
+        if !bypassed.is_empty() {
+            return Err(Failure::new(bypassed.join("; ")));
+        }
+        self.evidence.push("the objects that were read match their checksums".to_owned());
         if confirmed.is_empty() {
             let text = "nothing that the cluster has recorded confirms the result";
             return Err(Failure::new(text).advise("Run etcdctl backup now, and repeat the drill"));

@@ -182,6 +182,7 @@ impl Replay<'_> {
                 Err(fatal @ Unreadable::Fatal(_)) => return Err(fatal),
                 Err(Unreadable::Corrupt(text) | Unreadable::Missing(text)) => {
                     (self.logger)(Level::Warn, "a snapshot of the backup is unusable", &[field("problem", &text)]);
+                    self.selection.bypassed.borrow_mut().push(text.clone());
                     problems.push(text);
                 }
             }
@@ -259,6 +260,7 @@ impl Replay<'_> {
                 // Overlapping segments may hold the same entries.
                 Some(Stop::Unreadable(file, Unreadable::Corrupt(text))) => {
                     (self.logger)(Level::Warn, "a segment of the backup is unusable", &[field("problem", &text)]);
+                    self.selection.bypassed.borrow_mut().push(text.clone());
                     corrupt.push(file);
                     obstacle = Some(text);
                 }

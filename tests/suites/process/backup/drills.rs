@@ -86,6 +86,8 @@ async fn a_drill_fails_if_a_snapshot_does_not_follow_from_the_entries() {
     fs::copy(&snapshots[1], &snapshots[0]).unwrap();
     assert_drill_fails(&[&fixtures[0].url], "other keys");
     assert_drill_fails(&[&fixtures[0].url, "--to-revision=5"], "other keys");
+    fs::write(&snapshots[1], "a restore uses the previous snapshot").unwrap();
+    assert_drill_fails(&[&fixtures[1].url], snapshots[1].file_name().unwrap().to_str().unwrap());
 }
 
 #[tokio::test]

@@ -160,9 +160,29 @@ fn the_dependents_of_an_owned_object_return_after_it() {
             json!({"metadata": {"uid": uid, "ownerReferences": owners}}),
         );
     }
-    shell.follow("etcdctl del --prefix /registry/; etcdctl undo --prefix /registry/");
+    assert!(
+        !shell
+            .follow("etcdctl del --prefix /registry/; etcdctl undo --prefix /registry/")
+            .contains("Warning")
+    );
     let kvs = shell.json("etcdctl get --prefix /registry/")["kvs"].take();
     assert_eq!([0, 1, 2].map(|at| kvs[at]["mod_revision"].clone()), [6, 6, 7]);
+    let plan = shell.ok("etcdctl del --prefix /registry/; etcdctl undo /registry/things/shop/b");
+    assert!(plan.contains("has an owner that this plan does not create"), "{plan}");
+
+    for name in ["shop/web", "other/web"] {
+        shell.put_object(
+            &format!("services/specs/{name}"),
+            "Service",
+            json!({"spec": {"clusterIP": "10.0.0.9"}}),
+        );
+    }
+    let plan =
+        shell.ok("etcdctl del /registry/services/specs/shop/web; etcdctl undo /registry/services/specs/shop/web");
+    assert!(
+        plan.contains("10.0.0.9, which /registry/services/specs/other/web has now"),
+        "{plan}"
+    );
 }
 
 #[test]
@@ -175,10 +195,11 @@ fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
     shell.fails("etcdctl history a/1 --since=-3h", "expected a revision");
     let plan = shell.ok("etcdctl undo --prefix a/");
     assert!(plan.contains("deleted before it: 2. To get those back too, add --to=6."), "{plan}");
-    let done = shell.follow("etcdctl undo --prefix a/ --to=6");
-    assert_eq!(shell.ok("etcdctl put a/other 1; etcdctl get --prefix a/").matches("a/").count(), 4);
+    let plan = shell.ok("etcdctl undo --prefix a/ --to=6");
+    let done = shell.ok(&format!("etcdctl put a/meanwhile 1; {}", last_command(&plan)));
+    assert_eq!(shell.ok("etcdctl put a/other 1; etcdctl get --prefix a/").matches("a/").count(), 5);
     shell.follow(last_command(&done));
-    assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/other\n1\n");
+    assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/meanwhile\n1\na/other\n1\n");
 }
 
 #[tokio::test]
@@ -277,6 +298,89 @@ async fn a_cluster_that_uploads_nothing_has_no_past_in_the_backup() {
     let member = fixture.spec.start();
     let history = format!("etcdctl history key --since=1h --identity={}", identity.display());
     Shell(&member).fails(&history, "has not begun its history");
+}
+
+#[test]
+fn the_guards_hold_under_a_longer_prefix_and_a_plan_tells_of_hidden_changes() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    for (other, key) in [
+        ("configmaps/x/a", "secrets/x/a"),
+        ("ex.com/bs/x/a", "ex.com/as/x/a"),
+        ("ex.com/ds/a", "ex.com/cs/a"),
+    ] {
+        for prefix in ["/registry", "/one/registry"]
+            .into_iter()
+            .take(if key.contains("/x/") { 2 } else { 1 })
+        {
+            shell.ok(&format!(
+                "for key in {key} {other}; do etcdctl put {prefix}/$key k8s:enc:aescbc:v1:k:...; done"
+            ));
+            shell.fails(
+                &format!("etcdctl del {prefix}/{key}; etcdctl undo {prefix}/{key}"),
+                "which no current value",
+            );
+        }
+    }
+    shell.put_object("two/namespaces/shop", "Namespace", json!({"status": {"phase": "Terminating"}}));
+    shell.put_object("two/pods/shop/a", "Pod", json!({}));
+    shell.fails(
+        "etcdctl del /registry/two/pods/shop/a; etcdctl undo /registry/two/pods/shop/a",
+        "is terminating",
+    );
+
+    for (label, password, is_told) in [(1, "old", false), (2, "old", false), (3, "new", true)] {
+        shell.put_object(
+            "secrets/y/a",
+            "Secret",
+            json!({"metadata": {"labels": {"n": label}}, "data": {"p": password}}),
+        );
+        assert_eq!(
+            shell.ok("etcdctl undo /registry/secrets/y/a").contains("hidden data differs too"),
+            is_told
+        );
+    }
+}
+
+#[tokio::test]
+async fn what_a_restored_cluster_does_before_its_first_snapshot_is_neither_hidden_nor_dated() {
+    for bump_revision in [1000, 0] {
+        let mut fixture = BackupMember::new(&[]);
+        let member = fixture.spec.start();
+        let kept = back_up(&member).await;
+        let lease = "etcdctl lease grant 1000";
+        Shell(&member).ok(&format!(
+            "for n in 1 2 3 4; do {lease}; done; for n in 1 2 3; do etcdctl put k lost; done"
+        ));
+        back_up(&member).await;
+        assert!(member.terminate().success());
+        fixture.spec.data = fixture.dir.path().join("restored");
+        let options = Restore {
+            bump_revision,
+            mark_compacted: bump_revision > 0,
+            ..restore_options(&fixture.url, &fixture.spec.data, Until::Revision(kept))
+        };
+        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+        let flags = std::mem::take(&mut fixture.spec.extra);
+        let member = fixture.spec.start();
+        Shell(&member).ok("etcdctl put k new; etcdctl del k");
+        if bump_revision > 0 {
+            Shell(&member).compact();
+        }
+        assert!(member.terminate().success());
+        fixture.spec.extra = flags;
+        let member = fixture.spec.start();
+        let has_snapshot = || fixture.histories().get(1).is_some_and(|it| it.restorable().is_some());
+        until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
+        let history = Shell(&member).json("etcdctl history k");
+        match bump_revision {
+            0 => assert_eq!(
+                history["changes"][0],
+                json!({"key": "k", "operation": "create", "revision": kept + 1, "time": null})
+            ),
+            _ => assert_eq!(history["period"]["gaps"][0]["isRestore"], false, "{history}"),
+        }
+    }
 }
 
 #[test]
