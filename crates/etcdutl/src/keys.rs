@@ -13,6 +13,8 @@ use crate::{Failure, files, restore};
 
 pub struct Keys {
     store: Store,
+    /// A copy of a data directory's database has no hash to check.
+    pub has_hash: bool,
     _open: (mvcc::Writer, backend::Committer),
 }
 
@@ -22,7 +24,10 @@ impl Keys {
     pub fn open(path: &Path) -> Result<Keys, Failure> {
         let disk: DynDisk = std::sync::Arc::new(world::OsDisk::default());
         let size = files::stat(&disk, path)?;
-        check_hash(&disk, path, size)?;
+        let has_hash = size % restore::SECTOR == restore::HASH_BYTES;
+        if has_hash {
+            check_hash(&disk, path, size)?;
+        }
         crate::status::check_pages(&files::open_to_read(&disk, path)?.begin_read())?;
         let options = Options {
             read_only: true,
@@ -33,7 +38,7 @@ impl Keys {
             Backend::open(&disk, path, options).map_err(|error| files::backend_open_failure(&error, path))?;
         let (store, writer) = Store::open(backend, StoreOptions::default(), &mut |_, _| {}).map_err(failed)?;
         let _open = (writer, committer);
-        Ok(Keys { store, _open })
+        Ok(Keys { store, has_hash, _open })
     }
 
     /// The size of the data with this prefix, in the rows of `etcdctl top`.
@@ -60,11 +65,7 @@ fn failed(error: mvcc::MvccError) -> Failure {
     Failure::new(error.to_string())
 }
 
-/// A copy of a data directory's database has no hash to check.
 fn check_hash(disk: &DynDisk, path: &Path, size: u64) -> Result<(), Failure> {
-    if size % restore::SECTOR != restore::HASH_BYTES {
-        return Ok(());
-    }
     let is_intact = || {
         let (file, image, mut stored) = (disk.open(path, OpenMode::Read)?, size - restore::HASH_BYTES, [0; 32]);
         file.read_exact_at(&mut stored, image)?;

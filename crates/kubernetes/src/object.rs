@@ -158,6 +158,8 @@ mod tests {
             "spec": {"ports": [{"port": 80, "targetPort": "http"}], "selector": {"app": ""}, "999": [-1]},
         });
         assert_eq!(Object::read(&value).unwrap().shown(false), expected);
+        let claim = stored("v1", "PersistentVolumeClaim", &[&field(2, &[&field(3, &[]), &field(5, &[])])]);
+        assert_eq!(Object::read(&claim).unwrap().shown(false)["spec"], json!({"storageClassName": ""}));
         let later = Object::read(&stored("new.k8s.io/v9", "Thing", &[&metadata, &field(2, &[b"text"])])).unwrap();
         assert_eq!((later.text("/metadata/name"), later.text("/2/0")), ("web", "text"));
         for other in [

@@ -99,7 +99,7 @@ fn message(schema: &str, bytes: &[u8], depth: usize) -> Option<Map<String, Value
         } else {
             // Kubernetes also encodes the strings and times that are not set.
             let value = value(kind, wire, depth)?;
-            if value != "" && !value.is_null() {
+            if kind == "*string" || value != "" && !value.is_null() {
                 decoded.insert(name.to_owned(), value);
             }
         }

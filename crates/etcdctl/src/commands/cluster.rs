@@ -191,6 +191,7 @@ skipped.",
                     "prefix",
                     "import the keys with this prefix, or all if it is empty; required unless a namespace is in /registry/",
                 ),
+                switch("skip-hash-check", "accept a database that was copied from a data directory"),
             ],
             run: Some(past::IMPORT),
             ..Command::new(

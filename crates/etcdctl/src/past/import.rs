@@ -47,6 +47,11 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     });
     let reading = Ticker::new("reading the snapshot");
     let file = Keys::open(Path::new(&context.arguments[0])).map_err(unreadable)?;
+    if !file.has_hash && !context.flags.flag("skip-hash-check") {
+        let text = "the file has no hash, so it may be truncated or corrupt. If it is a database that was copied from a \
+                    data directory, add --skip-hash-check";
+        return Err(Exit::new(ERROR, text));
+    }
     let all = RangeRequest {
         keys_only: true,
         ..get_prefix(&prefix)

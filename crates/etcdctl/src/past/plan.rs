@@ -113,7 +113,15 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
                 let text = "the namespace is encrypted at rest, so the start of its deletion is unknown: give --to";
                 return Err(Exit::new(ERROR, text));
             }
+            // Other keys may have been deleted with these, but before the searched period.
+            let is_open = matches!(selection, Selection::Prefix(_)) && last.after.is_none() && known_after > 1;
+            let is_open = is_open && deleted.values().all(|deletion| deletion.created <= known_after);
             let mut doubts = Vec::from_iter(earlier_deletions(deleted.into_values().collect(), last.revision));
+            doubts.extend(is_open.then(|| {
+                format!(
+                    "deletions through revision {known_after} were not searched; etcdctl history --deletions lists them"
+                )
+            }));
             if last.before.is_some_and(|kv| kubernetes::encryption_key(&kv.value).is_some()) {
                 doubts.push(ENCRYPTED.to_owned());
             }
@@ -154,6 +162,7 @@ pub(super) enum Action {
     Overwrite,
     Delete,
     KeepLater,
+    KeepChanged,
     SkipLeased,
 }
 
@@ -164,6 +173,7 @@ impl Action {
             Action::Overwrite => "overwrite",
             Action::Delete => "delete",
             Action::KeepLater => "keep (created later; see --delete-later)",
+            Action::KeepChanged => "keep (differs from --from)",
             Action::SkipLeased => "skip (had a lease; see --recreate-leased)",
         }
     }
@@ -213,10 +223,14 @@ impl Step {
     }
 }
 
-/// Drops the steps whose keys have another value now than in this state.
-pub(super) fn keep_unchanged(steps: &mut Vec<Step>, state: &State<'_>) -> Result<(), Exit> {
-    let mut earlier = state.load(&Vec::from_iter(steps.iter().map(|step| step.key.clone())))?.into_iter();
-    steps.retain(|step| earlier.next().flatten().map(|kv| kv.value).as_ref() == step.now.as_ref().map(|kv| &kv.value));
+/// Spares the keys that have another value now than in this state.
+pub(super) fn keep_changed(steps: &mut [Step], state: &State<'_>) -> Result<(), Exit> {
+    let earlier = state.load(&Vec::from_iter(steps.iter().map(|step| step.key.clone())))?;
+    for (step, earlier) in steps.iter_mut().zip(earlier) {
+        if earlier.as_ref().map(|kv| &kv.value) != step.now.as_ref().map(|kv| &kv.value) {
+            step.action = Action::KeepChanged;
+        }
+    }
     Ok(())
 }
 

@@ -270,6 +270,7 @@ impl Source {
                     selects: &|key| selection.contains(key),
                     after: period.through,
                     through,
+                    includes_remnants: false,
                 };
                 let mut result = Ok(());
                 let part = archive.changes(query, &mut |change| {

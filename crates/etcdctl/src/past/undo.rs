@@ -121,6 +121,8 @@ fn reverse(invocation: &Invocation, steps: &[Step], report: &Report) -> String {
     )
 }
 
+const ORPHANS: &str = "the kept objects would stay without their namespace. To delete them with it, use kubectl delete \
+    namespace instead";
 const WAIT: &str = ", so Kubernetes would delete its objects again: wait until it is gone. If it stays, \
     kubectl describe namespace names the finalizers that hold it";
 
@@ -201,7 +203,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let mut steps = plan::steps(selection, [&then, &now], requests)?;
     let from = Point::read(flags, "from")?.map(|point| source.revision_at(point)).transpose()?;
     if let Some(from) = from {
-        plan::keep_unchanged(&mut steps, &source.state(selection, from)?)?;
+        plan::keep_changed(&mut steps, &source.state(selection, from)?)?;
     }
     let checksum = plan::checksum(&steps);
     if flags.given("plan-checksum") && flags.text("plan-checksum") != checksum {
@@ -231,6 +233,10 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let created = Vec::from_iter(steps.iter().filter(is_creation).filter_map(|step| step.then.as_ref()));
     warnings.extend(objects::foreign_owner(&created));
     warnings.extend(objects::taken_addresses(&created, &latest)?);
+    let is_namespace = |step: &Step| selection.namespace().is_some_and(|it| it.is_object(&step.key));
+    if steps.iter().any(|step| step.action == Action::Delete && is_namespace(step)) && has(Action::KeepChanged) {
+        warnings.push(ORPHANS.to_owned());
+    }
     warnings.extend(doubts);
     if selection.namespace().is_some() && has(Action::Create) && !are_stopped && order.exposed_claim.is_none() {
         warnings.push(objects::OPERATORS.to_owned());

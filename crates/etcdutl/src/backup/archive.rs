@@ -37,6 +37,8 @@ pub struct Query<'q> {
     /// The revisions after the first, through the second.
     pub after: i64,
     pub through: i64,
+    /// Whether to visit also the last change of each key that a compaction has kept from before the period.
+    pub includes_remnants: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -244,8 +246,7 @@ impl Archive {
         Keys::open(&file.path)
     }
 
-    /// Visits changes, oldest first, until the visitor breaks. Before the period, it also visits the last change of each
-    /// key that a compaction has kept.
+    /// Visits changes, oldest first, until the visitor breaks.
     ///
     /// # Errors
     /// The backup cannot be read.
@@ -334,6 +335,9 @@ impl Walk<'_> {
             let is_restore = index.is_none() && history.parent().is_some_and(|it| it.relation == Relation::Restored);
             if !std::mem::replace(&mut self.has_begun, true) {
                 self.period.after = after.max(through);
+                if !self.query.includes_remnants {
+                    self.period.through = self.period.after;
+                }
             } else if is_restore || through > after {
                 // The restored cluster may have made changes, and compacted them, before its first snapshot.
                 let lacks_none = through <= after || !self.is_at_hole && is_raised_to(opened.store(), through)?;

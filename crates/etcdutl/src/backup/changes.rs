@@ -42,6 +42,7 @@ pub fn backup_changes(url: &str, filter: &Changes<'_>, format: Format, logger: L
             .since
             .map_or((filter.first_revision - 1).max(0), |since| archive.revision_before(since)),
         through: i64::MAX,
+        includes_remnants: true,
     };
     let mut rows = Vec::new();
     let period = archive.changes(query, &mut |change| {

@@ -198,8 +198,15 @@ fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
     let plan = shell.ok("etcdctl undo --prefix a/ --to=6");
     let done = shell.ok(&format!("etcdctl put a/meanwhile 1; {}", last_command(&plan)));
     assert_eq!(shell.ok("etcdctl put a/other 1; etcdctl get --prefix a/").matches("a/").count(), 5);
+    assert!(shell.ok(last_command(&done)).contains("keep (differs from --from) a/meanwhile"));
     shell.follow(last_command(&done));
     assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/meanwhile\n1\na/other\n1\n");
+    shell.compact();
+    assert!(
+        shell
+            .ok("etcdctl del a/other; etcdctl undo --prefix a/")
+            .contains("were not searched")
+    );
 }
 
 #[tokio::test]
@@ -278,6 +285,8 @@ fn an_import_and_an_undo_doubt_an_encrypted_value() {
             .contains("waited for a finalizer")
     );
     assert!(shell.ok(&format!("{import} --allow-unused-encryption-key")).contains("1 created"));
+    shell.fails(&format!("truncate --size=-32 {file}; {import}"), "add --skip-hash-check");
+    shell.ok(&format!("{import} --skip-hash-check"));
 }
 
 #[tokio::test]
@@ -381,6 +390,20 @@ async fn what_a_restored_cluster_does_before_its_first_snapshot_is_neither_hidde
             _ => assert_eq!(history["period"]["gaps"][0]["isRestore"], false, "{history}"),
         }
     }
+}
+
+#[tokio::test]
+async fn a_summary_counts_only_its_period() {
+    let mut fixture = BackupMember::new(&[]);
+    let flags = std::mem::take(&mut fixture.spec.extra);
+    let member = fixture.spec.start();
+    Shell(&member).ok("etcdctl put a/1 1; etcdctl put a/2 1; etcdctl compaction --physical 3");
+    assert!(member.terminate().success());
+    fixture.spec.extra = flags;
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let summary = Shell(&member).json("etcdctl put a/3 1 >&2; etcdctl history --prefix a/ --summary");
+    assert_eq!([&summary["period"]["after"], &summary["prefixes"][0]["changes"]], [3, 1]);
 }
 
 #[test]
