@@ -66,7 +66,10 @@ A key that has changed since the plan is skipped.
             "confirm that Kubernetes' controllers and operators are stopped",
         ),
         switch("delete-later", "also delete the keys that did not exist at that point"),
-        text("from", "change only keys that have the same value now as at this revision or time"),
+        text(
+            "from",
+            "change only keys that are still as an undo to this revision or time has left them",
+        ),
         IDENTITY,
         NAMESPACE,
         text(

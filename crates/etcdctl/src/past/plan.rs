@@ -14,6 +14,8 @@ use super::source::{Search, Source, State};
 use super::writer::Write;
 use crate::exit::{ERROR, Exit};
 
+const ONLY_LAST: &str = "this is only the last change. If the mistake began earlier, find that revision with etcdctl \
+    history, and give the one before it as --to";
 const ENCRYPTED: &str = "the value is encrypted at rest, so its last change may be only of its status, or the end of a \
     deletion that waited for a finalizer. In that case, choose an earlier revision from etcdctl history, and give it as --to";
 
@@ -53,9 +55,7 @@ fn earlier_deletions(mut deletions: Vec<Deletion>, last: i64) -> Option<String> 
         }
         (count, to) = (count + usize::from(deletion.revision < last), deletion.revision - 1);
     }
-    (count > 0).then(|| {
-        format!("this is only the last change. Keys that were deleted before it: {count}. To get those back too, add --to={to}")
-    })
+    (count > 0).then(|| format!("{ONLY_LAST}. To get {count} more of the deleted keys back, add --to={to}"))
 }
 
 /// The revision before the last change through `through`, or before the deletion of the namespace began.
@@ -113,15 +113,10 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
                 let text = "the namespace is encrypted at rest, so the start of its deletion is unknown: give --to";
                 return Err(Exit::new(ERROR, text));
             }
-            // Other keys may have been deleted with these, but before the searched period.
-            let is_open = matches!(selection, Selection::Prefix(_)) && last.after.is_none() && known_after > 1;
-            let is_open = is_open && deleted.values().all(|deletion| deletion.created <= known_after);
             let mut doubts = Vec::from_iter(earlier_deletions(deleted.into_values().collect(), last.revision));
-            doubts.extend(is_open.then(|| {
-                format!(
-                    "deletions through revision {known_after} were not searched; etcdctl history --deletions lists them"
-                )
-            }));
+            if doubts.is_empty() && !matches!(selection, Selection::Key(_)) {
+                doubts.push(ONLY_LAST.to_owned());
+            }
             if last.before.is_some_and(|kv| kubernetes::encryption_key(&kv.value).is_some()) {
                 doubts.push(ENCRYPTED.to_owned());
             }
@@ -193,6 +188,16 @@ pub(super) struct Requests {
     pub recreates_leased: bool,
 }
 
+/// A write keeps the lease of the first version, or else gives the key that of the second.
+fn lease_after(versions: [&Option<KeyValue>; 2]) -> i64 {
+    versions
+        .into_iter()
+        .flatten()
+        .map(|kv| kv.lease)
+        .find(|lease| *lease != 0)
+        .unwrap_or(0)
+}
+
 impl Step {
     fn new(key: Bytes, then: Option<KeyValue>, now: Option<KeyValue>, requests: Requests) -> Option<Step> {
         let has_lease = |kv: &KeyValue| kv.lease != 0;
@@ -213,21 +218,21 @@ impl Step {
     }
 
     pub(super) fn write(&self) -> Option<Write> {
-        let leases = [&self.now, &self.then].into_iter().flatten().map(|kv| kv.lease);
         matches!(self.action, Action::Create | Action::Overwrite | Action::Delete).then(|| Write {
             key: self.key.clone(),
             value: self.then.as_ref().map(|kv| kv.value.clone()),
-            lease: leases.into_iter().find(|lease| *lease != 0).unwrap_or(0),
+            lease: lease_after([&self.now, &self.then]),
             planned_at: Some(self.now.as_ref().map_or(0, |kv| kv.mod_revision)),
         })
     }
 }
 
-/// Spares the keys that have another value now than in this state.
+/// Spares the keys that are not as an undo to this state has left them.
 pub(super) fn keep_changed(steps: &mut [Step], state: &State<'_>) -> Result<(), Exit> {
     let earlier = state.load(&Vec::from_iter(steps.iter().map(|step| step.key.clone())))?;
     for (step, earlier) in steps.iter_mut().zip(earlier) {
-        if earlier.as_ref().map(|kv| &kv.value) != step.now.as_ref().map(|kv| &kv.value) {
+        let left = earlier.as_ref().map(|kv| (&kv.value, lease_after([&step.then, &earlier])));
+        if left != step.now.as_ref().map(|kv| (&kv.value, kv.lease)) {
             step.action = Action::KeepChanged;
         }
     }
@@ -238,10 +243,13 @@ pub(super) fn keep_changed(steps: &mut [Step], state: &State<'_>) -> Result<(), 
 pub(super) fn checksum(steps: &[Step]) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);
     for Write {
-        key, value, planned_at, ..
+        key,
+        value,
+        lease,
+        planned_at,
     } in steps.iter().filter_map(Step::write)
     {
-        hash.update(format!("{} {:?} {planned_at:?} ", key.len(), value.as_ref().map(Bytes::len)).as_bytes());
+        hash.update(format!("{} {:?} {lease} {planned_at:?} ", key.len(), value.as_ref().map(Bytes::len)).as_bytes());
         hash.update(&key);
         hash.update(&value.unwrap_or_default());
     }

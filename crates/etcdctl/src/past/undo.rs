@@ -91,7 +91,16 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
         let is_ordered = selection.namespace().is_some();
         result = wait(writer.run(writes.len(), |at| Ok(writes[at].clone()), is_ordered));
         let reverse = reverse(invocation, &steps, &report);
-        say(format!("{}\nTo take this back:\n  {reverse}\n", writer.summary(writes.len())));
+        // An earlier run may have written those, or another client.
+        let scope = if writer.count(Outcome::Equal) > 0 {
+            ", also for the keys that were already equal"
+        } else {
+            ""
+        };
+        say(format!(
+            "{}\nTo take this back{scope}:\n  {reverse}\n",
+            writer.summary(writes.len())
+        ));
         json["reverseCommand"] = reverse.into();
         json["results"] = writer.results();
         let skipped = writer.count(Outcome::Changed) + writer.count(Outcome::LeaseExpired);

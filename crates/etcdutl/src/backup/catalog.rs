@@ -136,13 +136,14 @@ impl Catalog {
             let link = child.history.parent()?;
             let parent = histories.iter().find(|history| history.name == link.parent)?;
             let last = match link.relation {
-                Relation::Continues => link.tip.min(child.last_index()),
+                Relation::Continues => link.tip.min(child.last_index()).min(parent.tip()),
+                // A survivor can have had entries that the parent lacks. A replay then ends early, as at any hole.
                 Relation::Restored | Relation::Replaces => link.index,
             };
             Some(Selection {
                 target: self.target.clone(),
                 history: (*parent).clone(),
-                until: Until::Index(last.min(parent.tip())),
+                until: Until::Index(last),
                 dated_revision: None,
                 bypassed: RefCell::default(),
             })

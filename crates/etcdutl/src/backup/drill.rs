@@ -160,7 +160,10 @@ fn confirm(replay: &Replay<'_>, reached: Reached) -> Result<Vec<String>, Failure
         if hash_at(replay, previous.point(), last)? != replayed {
             return Err(disagreement(&used.file));
         }
-        confirmed.push(agreement(previous.revision));
+        confirmed.push(format!(
+            "a replay from the cluster's snapshot of revision {} gives the same keys",
+            previous.revision
+        ));
     }
     Ok(confirmed)
 }

@@ -191,6 +191,11 @@ async fn after_a_restore_lost_objects_are_reported_as_lost() {
         assert!(text.contains(&format!("changes after revision {} and through", lost - 1)), "{text}");
     }
     fs::rename(aside, hole).unwrap();
+    // A recovery can also reach further than the parent's end.
+    let end = parent.segments.iter().filter(|it| it.last > segment.last);
+    end.for_each(|it| fs::remove_file(fixture.object(&it.file)).unwrap());
+    let text = tool("etcdutl", &["backup", "history", &fixture.url, "key"]);
+    assert!(text.contains(&format!("changes after revision {lost} and through")), "{text}");
 
     let files = child
         .snapshots

@@ -163,7 +163,7 @@ fn the_dependents_of_an_owned_object_return_after_it() {
     assert!(
         !shell
             .follow("etcdctl del --prefix /registry/; etcdctl undo --prefix /registry/")
-            .contains("Warning")
+            .contains("has an owner")
     );
     let kvs = shell.json("etcdctl get --prefix /registry/")["kvs"].take();
     assert_eq!([0, 1, 2].map(|at| kvs[at]["mod_revision"].clone()), [6, 6, 7]);
@@ -194,7 +194,7 @@ fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
     shell.fails("etcdctl undo a/", "add --prefix");
     shell.fails("etcdctl history a/1 --since=-3h", "expected a revision");
     let plan = shell.ok("etcdctl undo --prefix a/");
-    assert!(plan.contains("deleted before it: 2. To get those back too, add --to=6."), "{plan}");
+    assert!(plan.contains("To get 2 more of the deleted keys back, add --to=6."), "{plan}");
     let plan = shell.ok("etcdctl undo --prefix a/ --to=6");
     let done = shell.ok(&format!("etcdctl put a/meanwhile 1; {}", last_command(&plan)));
     assert_eq!(shell.ok("etcdctl put a/other 1; etcdctl get --prefix a/").matches("a/").count(), 5);
@@ -205,7 +205,7 @@ fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
     assert!(
         shell
             .ok("etcdctl del a/other; etcdctl undo --prefix a/")
-            .contains("were not searched")
+            .contains("only the last change")
     );
 }
 
@@ -404,6 +404,18 @@ async fn a_summary_counts_only_its_period() {
     back_up(&member).await;
     let summary = Shell(&member).json("etcdctl put a/3 1 >&2; etcdctl history --prefix a/ --summary");
     assert_eq!([&summary["period"]["after"], &summary["prefixes"][0]["changes"]], [3, 1]);
+}
+
+#[test]
+fn taking_an_undo_back_spares_a_key_that_has_registered_again() {
+    let (member, _dir) = member_without_backup();
+    let shell = Shell(&member);
+    let register = "etcdctl put a/node 1 --lease=$(etcdctl lease grant 1000 | cut -d ' ' -f 2)";
+    let done = shell.follow(&format!(
+        "{register}; etcdctl put a/k 1; etcdctl del --prefix a/; etcdctl undo --prefix a/"
+    ));
+    shell.follow(&format!("{register}; {}", last_command(&done)));
+    assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/node\n1\n");
 }
 
 #[test]
