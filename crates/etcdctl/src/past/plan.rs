@@ -130,7 +130,7 @@ pub(super) fn propose(source: &Source, selection: &Selection, mut through: i64) 
         let Some(start) = starts.iter().rfind(|start| **start < through && is_complete) else {
             let reason = source
                 .lack_of_backup()
-                .unwrap_or("the backup that can be read begins there or has a gap");
+                .unwrap_or("the backup that can be read begins there, has a gap, or is a few seconds behind");
             let reason = if through > 1 {
                 format!("; earlier ones are compacted, and {reason}")
             } else {

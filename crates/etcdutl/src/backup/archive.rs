@@ -148,8 +148,8 @@ impl Archive {
                 }
                 let end = segment.summary()?.revision;
                 reached = (segment.last, end);
-                // After a gap or a restore, the revision at the cut is not known.
-                let first = if segment.first <= index + 1 { revision + 1 } else { end };
+                // After a gap or a restore, the revision at the cut is not known, so even the last one may be older.
+                let first = if segment.first <= index + 1 { revision + 1 } else { end + 1 };
                 let bound = if segment.last <= last {
                     end
                 } else {

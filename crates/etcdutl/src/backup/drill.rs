@@ -63,7 +63,7 @@ impl Report {
         self.evidence.push("the database's pages are intact".to_owned());
         let missing = verify::missing_entries(&selection.target, &selection.history, false)?;
         if missing.is_empty() {
-            self.evidence.push("the history lacks no Raft entry".to_owned());
+            self.evidence.push("the list of segments has no hole".to_owned());
         }
         self.problems.extend(missing);
         let replay = Replay {

@@ -418,6 +418,28 @@ fn taking_an_undo_back_spares_a_key_that_has_registered_again() {
     assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/node\n1\n");
 }
 
+#[tokio::test]
+async fn a_change_in_a_hole_of_the_backup_has_no_time() {
+    let fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let (shell, lost) = (Shell(&member), back_up(&member).await);
+    let tip = fixture.histories()[0].tip();
+    shell.ok("etcdctl lease grant 1000");
+    until(
+        async || ensure(fixture.histories()[0].tip() > tip, "it is behind"),
+        || member.log_text(),
+    )
+    .await;
+    let history = fixture.histories().remove(0);
+    let is_lost = |it: &&::backup::SegmentObject| it.last <= tip && it.summary().unwrap().revision == lost;
+    for segment in history.segments.iter().filter(is_lost) {
+        fs::remove_file(fixture.dir.path().join(format!("target/{}/{}", history.name, segment.file))).unwrap();
+    }
+    let change = shell.json(&format!("etcdctl history key --since={lost}"))["changes"][0].take();
+    assert_eq!([&change["revision"], &change["time"]], [&json!(lost), &Value::Null]);
+}
+
 #[test]
 fn a_plan_counts_the_many_keys_that_it_leaves() {
     let (member, _dir) = member_without_backup();
