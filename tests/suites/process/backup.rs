@@ -236,6 +236,17 @@ impl BackupMember {
         History::list_all(&Target::open(&self.url).unwrap()).unwrap()
     }
 
+    /// Gives the member a new data directory from its backup.
+    fn restore_to(&mut self, until: Until, bump_revision: u64) {
+        self.spec.data = self.dir.path().join("restored");
+        let options = Restore {
+            bump_revision,
+            mark_compacted: bump_revision > 0,
+            ..restore_options(&self.url, &self.spec.data, until)
+        };
+        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+    }
+
     fn restored_revision(&self, url: &str) -> Result<i64, String> {
         let data_dir = tempfile::tempdir_in(self.dir.path()).unwrap();
         restore_and_hash(url, data_dir.path(), Until::Newest).map(|hash| hash.revision)

@@ -100,13 +100,7 @@ async fn the_changes_before_a_restore_are_listed_once_and_those_that_it_discarde
         back_up(&member).await;
         assert!(member.terminate().success());
 
-        fixture.spec.data = fixture.dir.path().join("restored");
-        let options = Restore {
-            bump_revision,
-            mark_compacted: bump_revision > 0,
-            ..restore_options(&fixture.url, &fixture.spec.data, Until::Revision(kept[2]))
-        };
-        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+        fixture.restore_to(Until::Revision(kept[2]), bump_revision);
         let member = fixture.spec.start();
         until(
             async || ensure(fixture.histories().len() == 2, "no new history"),
@@ -171,13 +165,7 @@ async fn after_a_restore_lost_objects_are_reported_as_lost() {
     back_up(&member).await;
     let (_, lost, _) = (back_up(&member).await, back_up(&member).await, back_up(&member).await);
     assert!(member.terminate().success());
-    fixture.spec.data = fixture.dir.path().join("restored");
-    let options = Restore {
-        bump_revision: 1000,
-        mark_compacted: true,
-        ..restore_options(&fixture.url, &fixture.spec.data, Until::Newest)
-    };
-    restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
+    fixture.restore_to(Until::Newest, 1000);
     let member = fixture.spec.start();
     let has_snapshot = || fixture.histories().get(1).is_some_and(|it| it.restorable().is_some());
     until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;

@@ -1,10 +1,11 @@
 //! `etcdctl history` and `etcdctl undo`, from the cluster and from its backup.
 
-use std::collections::BTreeMap;
-use std::process::{Command, Output, Stdio};
+mod history;
+mod model;
+
+use std::process::{Command, Output};
 
 use serde_json::{Value, json};
-use world::{Rng as _, SplitMix};
 
 use super::*;
 
@@ -209,51 +210,6 @@ fn a_plan_names_earlier_deletions_and_its_reverse_spares_later_writes() {
     );
 }
 
-#[tokio::test]
-async fn only_the_clusters_own_history_is_its_past() {
-    let mut fixture = BackupMember::new(&[]);
-    let member = fixture.spec.start();
-    let file = fixture.dir.path().join("saved.db").display().to_string();
-    Shell(&member).ok(&format!(
-        "etcdctl snapshot save {file}; for n in $(seq 9); do etcdctl put k $n; done"
-    ));
-    back_up(&member).await;
-    assert!(member.terminate().success());
-
-    let (flags, url) = (std::mem::take(&mut fixture.spec.extra), fixture.url.clone());
-    fixture.spec.data = fixture.dir.path().join("founded again");
-    let member = fixture.spec.start();
-    Shell(&member).fails(
-        &format!("etcdctl history k --backup={url}"),
-        "of an earlier cluster with the same ID",
-    );
-    fixture.spec.data = fixture.dir.path().join("restored");
-    Shell(&member).ok(&format!(
-        "etcdutl snapshot restore {file} --data-dir={}",
-        fixture.spec.data.display()
-    ));
-    assert!(member.terminate().success());
-
-    fixture.spec.extra = flags;
-    let member = fixture.spec.start();
-    let shell = Shell(&member);
-    let has_snapshot = || fixture.histories().get(1).is_some_and(|it| it.restorable().is_some());
-    until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
-    // A change has no time if the uploader was starved.
-    let change = loop {
-        let revision = shell.json("etcdctl put k good")["header"]["revision"].take();
-        back_up(&member).await;
-        let change = shell.json(&format!("etcdctl history k --since={revision}"))["changes"][0].take();
-        if change["time"].is_string() {
-            break change;
-        }
-    };
-    shell.ok("etcdctl put k bad");
-    back_up(&member).await;
-    shell.follow(&format!("etcdctl undo k --to={}", change["time"]));
-    assert_eq!(shell.value("k"), "good");
-}
-
 #[test]
 fn a_printed_command_writes_nothing_in_another_cluster() {
     let clusters = ["a", "z"].map(|key| {
@@ -287,26 +243,6 @@ fn an_import_and_an_undo_doubt_an_encrypted_value() {
     assert!(shell.ok(&format!("{import} --allow-unused-encryption-key")).contains("1 created"));
     shell.fails(&format!("truncate --size=-32 {file}; {import}"), "add --skip-hash-check");
     shell.ok(&format!("{import} --skip-hash-check"));
-}
-
-#[tokio::test]
-async fn a_cluster_that_uploads_nothing_has_no_past_in_the_backup() {
-    use age::secrecy::ExposeSecret as _;
-    let (key, mut fixture) = (age::pq::Identity::generate(), BackupMember::new(&[]));
-    let (identity, plain) = (fixture.dir.path().join("backup.key"), fixture.spec.extra.clone());
-    fs::write(&identity, key.to_string().expose_secret()).unwrap();
-    fixture.spec.extra.push(format!("--backup-recipients={}", key.to_public()));
-    let member = fixture.spec.start();
-    back_up(&member).await;
-    assert!(member.terminate().success());
-    fixture.spec.data = fixture.dir.path().join("founded again");
-    fixture.spec.extra.clear();
-    assert!(fixture.spec.start().terminate().success());
-    // It sends no plain text to an encrypted target.
-    fixture.spec.extra = plain;
-    let member = fixture.spec.start();
-    let history = format!("etcdctl history key --since=1h --identity={}", identity.display());
-    Shell(&member).fails(&history, "has not begun its history");
 }
 
 #[test]
@@ -351,61 +287,6 @@ fn the_guards_hold_under_a_longer_prefix_and_a_plan_tells_of_hidden_changes() {
     }
 }
 
-#[tokio::test]
-async fn what_a_restored_cluster_does_before_its_first_snapshot_is_neither_hidden_nor_dated() {
-    for bump_revision in [1000, 0] {
-        let mut fixture = BackupMember::new(&[]);
-        let member = fixture.spec.start();
-        let kept = back_up(&member).await;
-        let lease = "etcdctl lease grant 1000";
-        Shell(&member).ok(&format!(
-            "for n in 1 2 3 4; do {lease}; done; for n in 1 2 3; do etcdctl put k lost; done"
-        ));
-        back_up(&member).await;
-        assert!(member.terminate().success());
-        fixture.spec.data = fixture.dir.path().join("restored");
-        let options = Restore {
-            bump_revision,
-            mark_compacted: bump_revision > 0,
-            ..restore_options(&fixture.url, &fixture.spec.data, Until::Revision(kept))
-        };
-        restore(&disk(), &options, etcdutl::log_nowhere).unwrap();
-        let flags = std::mem::take(&mut fixture.spec.extra);
-        let member = fixture.spec.start();
-        Shell(&member).ok("etcdctl put k new; etcdctl del k");
-        if bump_revision > 0 {
-            Shell(&member).compact();
-        }
-        assert!(member.terminate().success());
-        fixture.spec.extra = flags;
-        let member = fixture.spec.start();
-        let has_snapshot = || fixture.histories().get(1).is_some_and(|it| it.restorable().is_some());
-        until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
-        let history = Shell(&member).json("etcdctl history k");
-        match bump_revision {
-            0 => assert_eq!(
-                history["changes"][0],
-                json!({"key": "k", "operation": "create", "revision": kept + 1, "time": null})
-            ),
-            _ => assert_eq!(history["period"]["gaps"][0]["isRestore"], false, "{history}"),
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_summary_counts_only_its_period() {
-    let mut fixture = BackupMember::new(&[]);
-    let flags = std::mem::take(&mut fixture.spec.extra);
-    let member = fixture.spec.start();
-    Shell(&member).ok("etcdctl put a/1 1; etcdctl put a/2 1; etcdctl compaction --physical 3");
-    assert!(member.terminate().success());
-    fixture.spec.extra = flags;
-    let member = fixture.spec.start();
-    back_up(&member).await;
-    let summary = Shell(&member).json("etcdctl put a/3 1 >&2; etcdctl history --prefix a/ --summary");
-    assert_eq!([&summary["period"]["after"], &summary["prefixes"][0]["changes"]], [3, 1]);
-}
-
 #[test]
 fn taking_an_undo_back_spares_a_key_that_has_registered_again() {
     let (member, _dir) = member_without_backup();
@@ -418,56 +299,12 @@ fn taking_an_undo_back_spares_a_key_that_has_registered_again() {
     assert_eq!(shell.ok("etcdctl get --prefix a/"), "a/node\n1\n");
 }
 
-#[tokio::test]
-async fn a_change_in_a_hole_of_the_backup_has_no_time() {
-    let fixture = BackupMember::new(&[]);
-    let member = fixture.spec.start();
-    back_up(&member).await;
-    let (shell, lost) = (Shell(&member), back_up(&member).await);
-    let tip = fixture.histories()[0].tip();
-    shell.ok("etcdctl lease grant 1000");
-    until(
-        async || ensure(fixture.histories()[0].tip() > tip, "it is behind"),
-        || member.log_text(),
-    )
-    .await;
-    let history = fixture.histories().remove(0);
-    let is_lost = |it: &&::backup::SegmentObject| it.last <= tip && it.summary().unwrap().revision == lost;
-    for segment in history.segments.iter().filter(is_lost) {
-        fs::remove_file(fixture.dir.path().join(format!("target/{}/{}", history.name, segment.file))).unwrap();
-    }
-    let change = shell.json(&format!("etcdctl history key --since={lost}"))["changes"][0].take();
-    assert_eq!([&change["revision"], &change["time"]], [&json!(lost), &Value::Null]);
-}
-
 #[test]
 fn a_plan_counts_the_many_keys_that_it_leaves() {
     let (member, _dir) = member_without_backup();
     let shell = Shell(&member);
     let plan = shell.ok("for n in $(seq 13); do etcdctl put k$n 1; done; etcdctl undo --prefix k --to=1");
     assert!(plan.matches("keep (").count() == 11 && plan.contains(" 3 more keys"), "{plan}");
-}
-
-#[tokio::test]
-async fn a_user_other_than_root_can_name_the_backup() {
-    let fixture = BackupMember::new(&[]);
-    let member = fixture.spec.start();
-    back_up(&member).await;
-    let (shell, url) = (Shell(&member), &fixture.url);
-    shell.ok("etcdctl put a 1; etcdctl put a 2");
-    back_up(&member).await;
-    shell.compact();
-    shell.ok(
-        "etcdctl user add root:secret; etcdctl user grant-role root root; etcdctl user add u:secret
-         etcdctl role add r; etcdctl role grant-permission r read a; etcdctl user grant-role u r; etcdctl auth enable",
-    );
-    let count = |flags: &str| {
-        shell.json(&format!("etcdctl --user=u:secret history a {flags}"))["changes"]
-            .as_array()
-            .unwrap()
-            .len()
-    };
-    assert_eq!([count(""), count(&format!("--backup={url}"))], [0, 2]);
 }
 
 #[test]
@@ -496,37 +333,6 @@ fn later_and_leased_keys_change_only_on_request_and_no_lease_is_dropped() {
     let plan = shell.ok("etcdctl undo --prefix a/ --to=4 --delete-later --recreate-leased");
     shell.fails(last_command(&plan), "skip (lease expired) a/gone");
     assert_eq!((shell.value("a/lock"), state()), ("1".to_owned(), vec![lease, lease]));
-}
-
-#[test]
-fn a_history_needs_only_the_permission_to_read_its_keys() {
-    let (member, _dir) = member_without_backup();
-    let shell = Shell(&member);
-    shell.ok("etcdctl put a/x/1 12; etcdctl put a/y 1; etcdctl put a/x/1 12345; etcdctl del a/y; etcdctl put b 1");
-    shell.ok(
-        "etcdctl user add root:secret; etcdctl user grant-role root root; etcdctl user add u:secret
-              etcdctl role add r; etcdctl role grant-permission r read a/ --prefix; etcdctl user grant-role u r
-              etcdctl auth enable",
-    );
-    let history = |options: &str| shell.ok(&format!("etcdctl --user=u:secret history --prefix a/ {options}"));
-    let period = "This covers the changes after revision 3 and through 6.\n";
-    assert_eq!(
-        history("--since=4 --diff --until=99"),
-        format!("4  update  a/x/1\n    - 12\n    + 12345\n5  delete  a/y\n    - 1\n{period}")
-    );
-    assert_eq!(
-        history("--since=4 --deletions --values"),
-        format!("5  delete  a/y\n    1\n{period}")
-    );
-    let summary: Value = serde_json::from_str(&history("--summary -w json")).unwrap();
-    let totals = summary["prefixes"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|it| json!([it["prefix"], it["changes"], it["netBytes"]]));
-    assert_eq!(Value::from_iter(totals), json!([["a/", 2, 0], ["a/x/", 2, 10]]));
-    shell.fails("etcdctl --user=u:secret history b", "permission denied");
-    assert!(!shell.ok("etcdctl --user=root:secret undo b --delete-later").contains("secret"));
 }
 
 #[tokio::test]
@@ -633,241 +439,4 @@ async fn an_object_returns_to_before_a_change_of_more_than_its_status_or_to_a_ti
     assert!(shell.value(key).contains(r#""image":1"#) && shell.value(key).contains("false"));
     let since = shell.json(&format!("etcdctl history {key} --since={}", changes[3]["time"]));
     assert_eq!(since["changes"][0], changes[3]);
-}
-
-#[tokio::test]
-async fn no_time_is_guessed_and_an_unreadable_segment_hides_only_times() {
-    let mut fixture = BackupMember::new(&[]);
-    let member = fixture.spec.start();
-    back_up(&member).await;
-    assert!(member.terminate().success());
-    let flags = std::mem::take(&mut fixture.spec.extra);
-    let member = fixture.spec.start();
-    put(&member, b"unseen".to_vec()).await;
-    assert!(member.terminate().success());
-    fixture.spec.extra = flags;
-    let member = fixture.spec.start();
-    back_up(&member).await;
-    let changes = || Shell(&member).json("etcdctl history key")["changes"].take();
-    assert_eq!((&changes()[1]["revision"], &changes()[1]["time"]), (&json!(3), &Value::Null));
-    for history in fixture.histories() {
-        for segment in &history.segments {
-            fs::write(
-                fixture.dir.path().join(format!("target/{}/{}", history.name, segment.file)),
-                "corrupt",
-            )
-            .unwrap();
-        }
-    }
-    assert_eq!(changes().as_array().unwrap().len(), 3);
-}
-
-#[test]
-fn a_history_fails_if_its_member_dies() {
-    use std::io::Read as _;
-    let (member, _dir) = member_without_backup();
-    Shell(&member).ok("for n in $(seq 40); do head -c 1000000 /dev/zero | tr '\\0' x | etcdctl put big; done");
-    let mut history = Command::new(testkit::member::etcd_binary().with_file_name("etcdctl"));
-    history.args([
-        "--endpoints",
-        &member.endpoint,
-        "--command-timeout=2s",
-        "history",
-        "big",
-        "--values",
-    ]);
-    let mut history = history.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    history.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-    drop(member);
-    let output = history.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(1));
-    assert!(!String::from_utf8(output.stdout).unwrap().contains("This covers"));
-}
-
-#[derive(Clone, Debug, PartialEq)]
-struct Stored {
-    value: String,
-    lease: i64,
-}
-
-#[derive(Default)]
-struct Model {
-    /// Each has its revision, its key, and what it stores unless it is a deletion.
-    changes: Vec<(i64, String, Option<Stored>)>,
-    /// The one that exists, or 0.
-    lease: i64,
-}
-
-impl Model {
-    fn state(&self, revision: i64) -> BTreeMap<&str, &Stored> {
-        let changes = self.changes.iter().filter(|change| change.0 <= revision);
-        let last = BTreeMap::from_iter(changes.map(|(_, key, value)| (&**key, value.as_ref())));
-        last.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
-    }
-
-    fn delete(&mut self, revision: i64, selects: impl Fn(&str, &Stored) -> bool) {
-        let keys = self.state(i64::MAX).into_iter().filter(|(key, stored)| selects(key, stored));
-        self.changes
-            .extend(Vec::from_iter(keys.map(|(key, _)| (revision, key.to_owned(), None))));
-    }
-
-    fn change(&mut self, shell: &Shell<'_>, rng: &mut SplitMix) {
-        let (key, value) = (format!("m/{}/{}", rng.below(2), rng.below(3)), rng.below(1 << 30).to_string());
-        let revision = |line: String| shell.json(&line)["header"]["revision"].as_i64().unwrap();
-        match rng.below(8) {
-            0 => self.delete(revision(format!("etcdctl del --prefix {}", &key[..4])), |it, _| it[..4] == key[..4]),
-            1 if self.lease != 0 => {
-                let lease = std::mem::take(&mut self.lease);
-                self.delete(revision(format!("etcdctl lease revoke {lease:x}")), |_, stored| {
-                    stored.lease == lease
-                });
-            }
-            choice => {
-                if self.lease == 0 {
-                    self.lease = shell.json("etcdctl lease grant 100000")["ID"].as_i64().unwrap();
-                }
-                let lease = if choice < 4 { self.lease } else { 0 };
-                let revision = revision(format!("etcdctl put {key} {value} --lease={lease:x}"));
-                self.changes.push((revision, key, Some(Stored { value, lease })));
-            }
-        }
-    }
-
-    fn check_state(&self, shell: &Shell<'_>) {
-        let kvs = shell.json("etcdctl get --prefix m/")["kvs"].take();
-        let leases = kvs.as_array().into_iter().flatten().map(|kv| kv["lease"].as_i64().unwrap_or(0));
-        assert!(leases.eq(self.state(i64::MAX).values().map(|stored| stored.lease)), "{kvs}");
-    }
-
-    fn check_history(&self, shell: &Shell<'_>, since: i64, options: &str) {
-        let history = shell.json(&format!("etcdctl history --prefix m/ --values --since={since} {options}"));
-        assert_eq!(
-            [&history["period"]["after"], &history["period"]["through"]],
-            [since - 1, shell.revision()]
-        );
-        assert!(
-            history["period"]["gaps"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .all(|gap| gap["isRestore"] == true),
-            "{history}"
-        );
-        let listed = history["changes"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| json!([it["revision"], it["key"], (it["operation"] != "delete").then(|| &it["value"][0])]));
-        let expected = self.changes.iter().filter(|change| change.0 >= since);
-        let expected =
-            expected.map(|(revision, key, stored)| json!([revision, key, stored.as_ref().map(|it| &it.value)]));
-        assert_eq!(Value::from_iter(listed), Value::from_iter(expected));
-    }
-
-    /// Another client writes between the plan and its confirmation, and the first attempt is killed.
-    fn check_undo(&mut self, shell: &Shell<'_>, rng: &mut SplitMix, to: i64, options: &str) {
-        let recreates = rng.below(2) == 0;
-        let flags = format!("--delete-later --recreate-leased={recreates} --to={to} {options}");
-        let plan = shell.json(&format!("etcdctl undo --prefix m/ {flags}"));
-        let (seen, command) = (plan["planRevision"].as_i64().unwrap(), plan["command"].as_str().unwrap());
-        self.change(shell, rng);
-        let changed = shell.revision();
-        shell.run(&format!("timeout -s KILL 0.{:03} {command}", 1 + rng.below(60)));
-        // The second run is a supervisor's retry.
-        for _ in 0..2 {
-            shell.run(command);
-        }
-        let (then, planned, now) = (self.state(to), self.state(seen), self.state(changed));
-        let keys = std::collections::BTreeSet::from_iter(then.keys().chain(planned.keys()).copied());
-        let value = |stored: Option<&&Stored>| stored.map(|it| it.value.clone());
-        let differing = Vec::from_iter(keys.into_iter().filter(|key| value(then.get(key)) != value(planned.get(key))));
-        assert_eq!(plan["steps"].as_array().unwrap().len(), differing.len());
-        let write = |key: &str| {
-            let Some(then) = then.get(key) else { return Some(None) };
-            let lease = match planned.get(key).map_or(0, |it| it.lease) {
-                0 if then.lease == 0 || recreates && then.lease == self.lease => then.lease,
-                0 => return None,
-                held => held,
-            };
-            Some(Some(Stored {
-                lease,
-                value: then.value.clone(),
-            }))
-        };
-        let untouched = differing.into_iter().filter(|key| planned.get(key) == now.get(key));
-        let mut writes = Vec::from_iter(untouched.filter_map(|key| Some((changed + 1, key.to_owned(), write(key)?))));
-        assert_eq!(shell.revision(), changed + i64::from(!writes.is_empty()));
-        // The order within the transaction is the plan's.
-        writes.sort_by_key(|write| plan["steps"].as_array().unwrap().iter().position(|step| step["key"] == write.1));
-        self.changes.extend(writes);
-        self.check_state(shell);
-        self.check_history(shell, changed.min(seen + 1), options);
-    }
-}
-
-#[tokio::test]
-async fn histories_are_complete_and_undos_exact_across_compactions_restores_and_encryption() {
-    use age::secrecy::ExposeSecret as _;
-    for seed in 1..=std::env::var("QUORATE_UNDO_SEEDS").map_or(2, |count| count.parse().unwrap()) {
-        let (key, mut rng, mut model) = (age::pq::Identity::generate(), SplitMix(seed), Model::default());
-        let mut fixture = BackupMember::new(&[&format!("--backup-recipients={}", key.to_public())]);
-        let identity = fixture.dir.path().join("backup.key");
-        fs::write(&identity, key.to_string().expose_secret()).unwrap();
-        let options = format!("--identity={}", identity.display());
-        let mut restored_to = 0;
-        for life in 1..=2 {
-            let member = fixture.spec.start();
-            let has_snapshot = || fixture.histories().get(life - 1).is_some_and(|it| it.restorable().is_some());
-            until(async || ensure(has_snapshot(), "no snapshot"), || member.log_text()).await;
-            let shell = Shell(&member);
-            let start = back_up(&member).await;
-            if life > 1 {
-                let undo = |to: i64| format!("etcdctl undo --prefix '' --to={to} {options}");
-                shell.ok(&undo(restored_to));
-                shell.fails(&undo(restored_to + 1), "a restore has discarded");
-            }
-            for _ in 0..25 {
-                let earlier = model
-                    .changes
-                    .get(rng.below(model.changes.len() as u64 + 1) as usize)
-                    .map_or(start, |it| it.0);
-                match rng.below(10) {
-                    0 => {
-                        back_up(&member).await;
-                        shell.compact();
-                    }
-                    1 => take_snapshot(&member).await,
-                    2 => model.check_history(&shell, earlier, &options),
-                    3 => model.check_undo(&shell, &mut rng, earlier, &options),
-                    _ => model.change(&shell, &mut rng),
-                }
-            }
-            // The restore loses the changes after this revision.
-            let kept = back_up(&member).await;
-            let lost = shell.json("etcdctl put m/0/0 lost")["header"]["revision"].as_i64().unwrap();
-            model.changes.push((
-                lost,
-                "m/0/0".to_owned(),
-                Some(Stored {
-                    value: "lost".to_owned(),
-                    lease: 0,
-                }),
-            ));
-            back_up(&member).await;
-            shell.compact();
-            model.check_history(&shell, 2, &options);
-            shell.fails("etcdctl history --prefix m/ --since=1h", "is not read");
-            assert!(member.terminate().success());
-            restored_to = kept;
-            model.changes.retain(|change| change.0 <= kept);
-            fixture.spec.data = fixture.dir.path().join(format!("restored {life}"));
-            let url = ::backup::with_identity(&fixture.url, identity.to_str().unwrap());
-            let restored = Restore {
-                bump_revision: 1000,
-                mark_compacted: true,
-                ..restore_options(&url, &fixture.spec.data, Until::Revision(kept))
-            };
-            restore(&disk(), &restored, etcdutl::log_nowhere).unwrap();
-        }
-    }
 }
