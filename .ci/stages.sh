@@ -408,6 +408,10 @@ stage_migrate() {
   for reference in "$go35" "$go36"; do timeout 600 tests/suites/handbook/trial "$artifacts" "$reference"; done
 }
 
+stage migrated default test "the procedures on a cluster that etcd has founded" "packages etcd36" "root mount netns" \
+  "python3 ip jq openssl curl pgrep"
+stage_migrated() { timeout 600 tests/suites/handbook/migrated "$artifacts" "$go36"; }
+
 stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
 stage_clients() { tests/suites/interop/run "$bin" "$go35" "$tool/rust-client"; }
 
@@ -631,7 +635,7 @@ part clusters bench faults monitoring mixed35 mixed37 shadow golden backup inter
 part tools-matrix hosts tools-matrix tools-matrix-all
 part timing harm calm doctor endurance
 part harm harm-long
-part manual failpoints deb-install notices image manual guides console handbook sites migrate
+part manual failpoints deb-install notices image manual guides console handbook sites migrate migrated
 part operators advice careless
 part upgrade upgrade upgrade-files endurance-long
 part seeds fresh-seeds fresh-fuzz

@@ -88,7 +88,7 @@ pub(crate) fn why_not_working(headline: &Headline<'_, '_>, member: &Member<'_>) 
     missing_proof(cluster, member).into_iter().find_map(|gap| match gap {
         Gap::Hash if has_no_hashes => None,
         Gap::Hash => Some("returned no hash that could be compared".to_owned()),
-        Gap::Requests => Some("returned no metrics (add its metrics URL to --endpoints)".to_owned()),
+        Gap::Requests => Some("returned no metrics (add its metrics URL to the endpoints)".to_owned()),
         Gap::Everything | Gap::Reads | Gap::OneServer => Some("could not be verified".to_owned()),
     })
 }

@@ -49,7 +49,7 @@ pub const RESTORE_FLAGS: &[Flag] = &[
         "initial-cluster-token",
         Kind::Text,
         "etcd-cluster",
-        "Token of the new cluster; use a new one so that members of the old cluster are rejected",
+        "Token of the new cluster; all of its members need the same one",
     ),
     Flag::new(
         "initial-advertise-peer-urls",

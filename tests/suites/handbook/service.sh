@@ -48,8 +48,19 @@ serve_as_systemd() { # HOST FOLDER: /usr/local/bin is that folder there, with wh
   # shellcheck disable=SC2016
   printf '#!/bin/sh\nexec "$@"\n' >"$2/sudo"
   printf '#!/bin/sh\nexec cat /etc/etcd/log\n' >"$2/journalctl"
-  # shellcheck disable=SC2016
-  printf '#!/bin/sh\nset -a\n. "${3#*=}"\nshift 3\nexec "$@"\n' >"$2/systemd-run"
+  cat >"$2/systemd-run" <<'END'
+#!/bin/sh
+set -a
+for option; do
+  case $option in
+    -pEnvironmentFile=-*) [ ! -e "${option#*=-}" ] || . "${option#*=-}" ;;
+    -pEnvironmentFile=*) . "${option#*=}" ;;
+    -*) ;;
+    *) exec "$@" ;;
+  esac
+  shift
+done
+END
   chmod +x "$2"/{sudo,journalctl,systemd-run}
 }
 

@@ -142,7 +142,9 @@ def second_day(operator, hosts, etcdctl, await_health):
     say("the service has mounted its volume first")
 
     hosts[1].run("systemctl disable --now etcd; rm -r /etc/etcd /var/lib/etcd/default /etc/systemd/system/etcd.service.d; chown root: /var/lib/etcd")
-    assert "has replaced it" in operator.run(members["Replace a member"][0])
+    # The directory lists this host already.
+    operator.run(members["Prepare a host"][0].partition("\n")[2].replace("etcd4", "etcd2").replace(".14", ".12"))
+    assert "has replaced it" in operator.run(members["Replace a member"][1])
     await_health()
     say("a reinstalled host has replaced its member")
 
@@ -154,9 +156,8 @@ def second_day(operator, hosts, etcdctl, await_health):
             hand_over()
     assert "cas-differ" not in await_health()
 
-    printed = operator.run(members["Add, remove or move a member"][1])
-    member = re.search(r"(\w+), started, etcd3", operator.run("etcdctl member list"))[1]
-    operator.run("\n".join(re.findall(r"^ +(etcdctl member .*)", printed, re.MULTILINE)).replace(" ID ", f" {member} "))
+    printed = operator.run(members["Move a member"][0])
+    operator.run("\n".join(re.findall(r"^ +(etcdctl member .*)", printed, re.MULTILINE)))
     hosts[2].run("ip address delete 10.77.0.13/24 dev eth0; ip address add 10.77.0.23/24 dev eth0")
     operator.distribute(printed)
     await_health()

@@ -34,18 +34,18 @@ fn why_unreachable(cluster: &Cluster<'_>) -> Explanation {
             "Several members accept connections and respond to none, as etcd does until it has reached a quorum. So they \
              probably cannot reach each other's peer port: because of a firewall, DNS, peer certificates or wrong peer URLs.",
             "Search their logs for \"peer\", and try `curl -v PEER-URL/version` between their hosts. Their \
-             --listen-metrics-urls also work as --endpoints.",
+             --listen-metrics-urls also work as endpoints.",
         ),
         _ if accepts(true) => Explanation::new(
             "The port accepts connections, so a process exists. etcd responds there only once it has reached a quorum of its \
              peers. Otherwise the process is frozen, still opens its data, or has no free file descriptors.",
-            "Run `etcdctl doctor --endpoints=METRICS-URL` with its --listen-metrics-urls, or read its log.",
+            "Run `ETCDCTL_ENDPOINTS=METRICS-URL etcdctl doctor` with its --listen-metrics-urls, or read its log.",
         ),
         _ if accepts(false) => Explanation::new(
             "No TCP connection is accepted: the hosts are off, or a firewall drops the packets.",
-            "Check --endpoints, and run the doctor on a member's host.",
+            "Check the endpoints, and run the doctor on a member's host.",
         ),
-        _ => Explanation::new("", "Check --endpoints and the TLS flags."),
+        _ => Explanation::new("", "Check the endpoints and the TLS flags."),
     }
 }
 

@@ -238,7 +238,7 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
         } else {
             member.errors.join("; ")
         };
-        return vec![format!("everything{heard} ({reason}). Add a URL that reaches it to --endpoints.")];
+        return vec![format!("everything{heard} ({reason}). Add a URL that reaches it to the endpoints.")];
     }
     let Some(probe) = member.probes.first() else { return Vec::new() };
     let error_at = |probe: &crate::Probe, request: &str| probe.errors.get(request).map(ToString::to_string);
@@ -253,7 +253,7 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
             .or_else(|| error_at(probe, "/metrics"))
             .unwrap_or_else(|| "no response".to_owned());
         gaps.push(format!(
-            "most rules, for lack of /metrics ({reason}). Add its metrics URL to --endpoints."
+            "most rules, for lack of /metrics ({reason}). Add its metrics URL to the endpoints."
         ));
     }
     if member.report().is_none() {

@@ -116,7 +116,7 @@ pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         text
     };
     let advice = format!(
-        "{} To examine it, run the doctor on its host, or add a client or metrics URL that reaches it to --endpoints.",
+        "{} To examine it, run the doctor on its host, or add a client or metrics URL that reaches it to the endpoints.",
         why.as_ref()
             .map_or("If it responds on no host, check its log and its firewall.", |why| why.advice)
     );
@@ -146,7 +146,7 @@ pub(super) fn unverified(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             Gap::Requests,
             "No metrics show whether clients' requests succeed at",
             "",
-            "Add each member's --listen-metrics-urls or --listen-client-http-urls to --endpoints.",
+            "Add each member's --listen-metrics-urls or --listen-client-http-urls to the endpoints.",
         ),
         describe(
             Gap::OneServer,

@@ -53,7 +53,7 @@ fn describe(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Finding {
             "shadow-trial",
             Severity::Healthy,
             evidence,
-            "Add its client or metrics URL to --endpoints.",
+            "Add its client or metrics URL to the endpoints.",
         );
     }
     let [agreed, differed, disputed] = ["agreed", "differed", "disputed"].map(|result| comparisons(shadow, result));

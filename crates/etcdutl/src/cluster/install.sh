@@ -298,7 +298,7 @@ renew() {
   # A restore can change the token, and a host can get new keys.
   if ! is_known peer-key.pem; then
     [ "$(installed ETCD_INITIAL_CLUSTER_TOKEN)" = "$(value ETCD_INITIAL_CLUSTER_TOKEN etcd.conf)" ] ||
-      fail "$settings or /etc/default/etcd has the settings of another cluster. If its directory is lost, see etcdutl cluster rebuild --help. If that member is obsolete, stop it, and move its settings and its data away."
+      fail "$settings or /etc/default/etcd has the settings of another cluster. If etcdutl cluster created it, and that directory is lost, see etcdutl cluster rebuild --help. A migrated cluster keeps its own certificates and settings, and needs no such files. If that member is obsolete, stop it, and move its settings and its data away."
     [ "$(installed ETCD_NAME)" = "$name" ] || fail "these files are for $name, but this host is $(installed ETCD_NAME)."
   fi
   [ -z "$chosen_data" ] || [ "$chosen_data" = "$(installed ETCD_DATA_DIR)" ] ||

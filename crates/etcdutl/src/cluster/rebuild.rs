@@ -17,6 +17,12 @@ use crate::Failure;
 
 /// One copy, as a cluster with only that host.
 fn describe(copy: &Path, days: u64) -> Result<Description, Failure> {
+    if let Some(missing) = installer::FILES.into_iter().find(|file| !copy.join(file).exists()) {
+        return Err(Failure::new(format!("{} has no {missing}", copy.display())).advise(
+            "Name a whole copy of a host's /etc/etcd. A cluster that etcdutl cluster did not create needs no directory: \
+             see \"Use another issuer\" in the certificate guide",
+        ));
+    }
     let path = copy.join("etcd.conf");
     let file = read(&path)?;
     let optional = |name: &str| {

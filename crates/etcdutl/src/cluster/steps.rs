@@ -71,7 +71,7 @@ pub(crate) fn after_add_host(directory: &Directory, host: &Host) -> String {
          2. Add it as a learner. The list that this prints must match the one in its etcd.conf:\n{}     \
          {}\n\
          3. Copy any files that settings.conf names to the host, and start it:\n{}\
-         4. Once it has caught up, promote it with the ID from step 2:\n     etcdctl member promote ID\n\
+         4. Once it has caught up, promote it:\n     etcdctl member promote {}\n\
          5. Delete older copies of the other hosts' files, and tell those hosts that the cluster has grown:\n{}",
         open_ports(directory),
         load_admin(directory),
@@ -80,18 +80,23 @@ pub(crate) fn after_add_host(directory: &Directory, host: &Host) -> String {
             peer_urls: &url(&host.address, directory.description.peer_port)
         },
         copy_and_install(directory, [host]),
+        host.name,
         copy_and_install(directory, directory.description.hosts.iter().filter(|other| *other != host))
     )
 }
 
 pub(crate) fn after_move(directory: &Directory, host: &Host) -> String {
+    let name = &host.name;
+    // A single member is never safe to stop, and no other one can take its request.
+    let lead = match directory.description.hosts.len() {
+        1 => "1. Register the new address, with the old one in ETCDCTL_ENDPOINTS:".to_owned(),
+        _ => format!("1. Register the new address:\n     etcdctl member ok-to-stop {name} --wait"),
+    };
     format!(
-        "1. Register the new address, with the ID from etcdctl member list:\n     \
-         etcdctl member ok-to-stop {} --wait\n     etcdctl member update ID --peer-urls={}\n\
+        "{lead}\n     etcdctl member update {name} --peer-urls={}\n\
          2. Give the host that address, and restart its member with the new files:\n{}{} --new-address\n     \
          ssh -t {} sudo systemctl restart etcd\n\
          3. Update the endpoints of all clients, and check the cluster:\n{}     etcdctl doctor\n{}",
-        host.name,
         shell_word(url(&host.address, directory.description.peer_port)),
         copy(directory, host),
         install(host).trim_end(),

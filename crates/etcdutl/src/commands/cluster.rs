@@ -182,6 +182,9 @@ fn open(flags: &Values) -> Result<Directory, Failure> {
 
 /// As JSON, a report also lists what the directory in this flag now holds.
 fn described(flags: &Values, flag: &str, text: String) -> Result<String, Failure> {
+    if flags.text("write-out") != "json" {
+        return Ok(text);
+    }
     let Description { hosts, clients, .. } = &Directory::open(directory_flag(flags, flag)?)?.description;
     let facts = serde_json::json!({
         "directory": flags.text(flag),
