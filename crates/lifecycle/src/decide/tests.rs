@@ -29,7 +29,7 @@ fn members(ids: &[u64]) -> Vec<Member> {
     ids.iter().map(member).collect()
 }
 
-fn standing(force: Force) -> Standing {
+pub(crate) fn standing(force: Force) -> Standing {
     Standing {
         owner: OWNER,
         force,
@@ -57,7 +57,7 @@ fn one_of_two(force: Force) -> Standing {
     }
 }
 
-fn recovered(recovery: Recovery, force: Force) -> Standing {
+pub(crate) fn recovered(recovery: Recovery, force: Force) -> Standing {
     Standing {
         others: Vec::new(),
         is_alone: true,
@@ -67,7 +67,7 @@ fn recovered(recovery: Recovery, force: Force) -> Standing {
     }
 }
 
-fn rivals() -> Recovery {
+pub(crate) fn rivals() -> Recovery {
     Recovery::Of(Rivals::of_forced(OWNER, &members(&[1, 3])))
 }
 
@@ -138,7 +138,7 @@ fn response(words: &str) -> Response {
     }
 }
 
-fn responses(words: &str) -> Vec<Response> {
+pub(crate) fn responses(words: &str) -> Vec<Response> {
     words
         .split("; ")
         .filter(|it| !["silence", "a reset"].contains(it))
@@ -303,7 +303,7 @@ fn a_recovered_member_asks_before_its_first_start() {
 }
 
 /// m2 has found that m1 serves alone.
-fn verdict() -> Verdict {
+pub(crate) fn verdict() -> Verdict {
     let observer = Observer {
         owner: OWNER,
         members: members(&[1, 2, 3]),

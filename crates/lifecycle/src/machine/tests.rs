@@ -14,6 +14,7 @@ use crate::repair::{Evidence, Quarantine};
 use crate::survey::ExistingCluster;
 
 mod late_volumes;
+mod manual;
 mod peers;
 mod waiting;
 
