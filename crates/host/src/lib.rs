@@ -9,7 +9,7 @@ mod throttling;
 pub use compat::signals;
 pub use oom::oom_kills;
 pub use process::{
-    FILES_FOR_METRICS, FILES_FOR_PEERS, arm_failpoints, connection_limit, extend_start_timeout, failpoint, lock_memory,
+    FILES_FOR_METRICS, FILES_FOR_PEERS, arm_failpoints, connection_limit, extend_start_timeout, failpoint,
     notify_ready, raise_file_limit,
 };
 pub use sizing::{

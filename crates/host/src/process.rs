@@ -88,17 +88,6 @@ pub fn raise_file_limit() -> u64 {
     file_limit()
 }
 
-/// Locks all current and future memory against swapping. Pages are locked on first access, so this does not read the
-/// database into memory.
-///
-/// # Errors
-/// `mlockall` fails, usually because of `ulimit -l`.
-pub fn lock_memory() -> io::Result<()> {
-    use rustix::mm::{MlockAllFlags, mlockall};
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
-    Ok(())
-}
-
 /// The maximum number of concurrent client connections: the file descriptor limit minus [`reserved_files`].
 ///
 /// # Errors

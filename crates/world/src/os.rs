@@ -234,8 +234,7 @@ impl DiskFile for OsFile {
         };
         let before = self.len()?;
         self.file.set_len(len)?;
-        locked.extend(before..len);
-        Ok(())
+        locked.extend(before..len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -373,7 +372,7 @@ impl DiskFile for OsFile {
             registration: read_errors::Registration::new(&self.unreadable, address as usize, len),
         });
         if let Some(locked) = &self.locked {
-            locked.add(&map, self.len()?);
+            locked.add(&map, self.len()?)?;
         }
         Ok(map)
     }

@@ -21,27 +21,27 @@ async fn sharing_a_port_requires_socket_reuse_port() {
     until(ready, || member.log_text()).await;
 }
 
-/// The host may not permit locking memory. The member must then fail to start, not continue with unlocked memory.
-#[test]
-fn mlock_locks_memory_or_fails_startup() {
+/// The limit has room for a small database, but not for the address space that is reserved for it.
+#[tokio::test]
+async fn mlock_needs_a_limit_that_covers_the_database() {
     let dir = tempfile::tempdir().expect("a directory");
-    let spec = MemberSpec::new(dir.path()).with(&["--memory-mlock"]);
-    let mut member = spec.spawn();
-    let started = std::time::Instant::now();
-    while !member.log_text().contains("ready to serve client requests") {
-        if member.log_text().contains("cannot lock memory") {
-            assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
-            return;
-        }
-        assert!(started.elapsed() < WAIT_TIMEOUT, "{}", member.log_text());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let limited = |kibibytes: u32| {
+        let mut spec = MemberSpec::new(dir.path()).with(&["--memory-mlock"]);
+        let without_capability =
+            r#"[ "$(id -u)" != 0 ] || exec setpriv --bounding-set=-ipc_lock --inh-caps=-all "$0" "$@""#;
+        spec.shell = Some(format!("ulimit -l {kibibytes}; {without_capability}"));
+        spec.spawn()
+    };
+    let mut refused = limited(4);
+    assert_eq!(refused.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
+    assert!(refused.log_text().contains("cannot lock memory"), "{}", refused.log_text());
+
+    let member = limited(4096);
+    let ready = async || ensure(member.log_text().contains("ready to serve client requests"), "not ready");
+    until(ready, || member.log_text()).await;
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid())).expect("the member runs");
-    let locked = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmLck:"))
-        .expect("the line is there");
-    assert_ne!(locked.trim(), "0 kB");
+    let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
+    assert_ne!(locked.expect("the line is there").trim(), "0 kB");
 }
 
 /// The quota determines how much address space the database reserves.

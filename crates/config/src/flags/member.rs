@@ -140,7 +140,7 @@ pub(super) const MEMBER: &[Flag] = &[
         "memory-mlock",
         Bool(|c| &mut c.memory_mlock),
         "false",
-        "Lock the process's memory and the whole database in RAM.",
+        "Lock the whole database in RAM.",
     ),
     of_member(
         "name",

@@ -43,8 +43,6 @@ pub enum RunError {
     /// The initial corruption check found that this member's data differs from a peer's.
     #[error("{0}")]
     Corrupt(String),
-    #[error("--memory-mlock: cannot lock memory: {0}; raise the limit (ulimit -l) or grant CAP_IPC_LOCK")]
-    Memory(io::Error),
     #[error("{0}")]
     Backup(String),
     #[error("the file descriptor limit ({0}) is too low; raise it above {min} (ulimit -n)", min = host::RESERVED_FILES)]
@@ -99,9 +97,6 @@ fn run_with_restarts(
     // Binds first, so that a second process with the same addresses fails before it touches a data directory.
     let sockets = Sockets::open(&prepared.config)?;
     report(Stage::Listening);
-    if prepared.config.memory_mlock {
-        host::lock_memory().map_err(RunError::Memory)?;
-    }
     log::info("starting an etcd server", &config::describe(prepared));
     if !world::can_tell_cold_pages() {
         log::info(

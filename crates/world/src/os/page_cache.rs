@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use rustix::fs::{Advice, fadvise};
-use rustix::mm::{MapFlags, ProtFlags, mlock, mmap, munmap};
+use rustix::mm::{MapFlags, MlockFlags, ProtFlags, mlock, mlock_with, mmap, munmap};
 
 use super::OsMap;
 use crate::{DiskFile, Map};
@@ -61,36 +61,43 @@ fn is_absent(file: &File, pages: Range<u64>) -> bool {
     states.iter().all(|state| state & 1 == 0)
 }
 
-/// The maps of a file that must stay in memory. `mlockall` locks a page only once it is read through a map, and writes
-/// bypass the map.
+/// The maps of a file that must stay in memory. As in etcd, only the file's length counts towards the limit, and not the
+/// address space that is reserved after it.
 #[derive(Default)]
 pub(super) struct LockedMaps(Mutex<Vec<Weak<OsMap>>>);
 
 impl LockedMaps {
-    pub(crate) fn add(&self, map: &Arc<OsMap>, file_len: u64) {
+    pub(crate) fn add(&self, map: &Arc<OsMap>, file_len: u64) -> io::Result<()> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(map));
-        lock(map, 0..file_len);
+        lock(map, 0..file_len)
     }
 
     /// The file has grown by this range. Later writes go to the pages that are locked here.
-    pub(crate) fn extend(&self, bytes: Range<u64>) {
+    pub(crate) fn extend(&self, bytes: Range<u64>) -> io::Result<()> {
         let maps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        maps.iter().filter_map(Weak::upgrade).for_each(|map| lock(&map, bytes.clone()));
+        maps.iter().filter_map(Weak::upgrade).try_for_each(|map| lock(&map, bytes.clone()))
     }
 }
 
-fn lock(map: &OsMap, bytes: Range<u64>) {
+fn lock(map: &OsMap, bytes: Range<u64>) -> io::Result<()> {
     const CHUNK_BYTES: usize = 8 << 20;
     let end = map.len.min(bytes.end as usize);
     for start in (bytes.start as usize..end).step_by(CHUNK_BYTES) {
-        let len = CHUNK_BYTES.min(end - start);
+        let (address, len) = (map.address.wrapping_add(start).cast_mut().cast(), CHUNK_BYTES.min(end - start));
+        // This charges the limit without reading, because `mlock` has the same error for an unreadable page.
+        // SAFETY: the range is inside the mapping, and the call changes no content.
+        unsafe { mlock_with(address, len, MlockFlags::ONFAULT) }.map_err(|error| {
+            io::Error::other(format!(
+                "--memory-mlock: cannot lock memory: {error}; raise the limit (ulimit -l) or grant CAP_IPC_LOCK"
+            ))
+        })?;
         // `mlock` alone would read one page at a time.
         map.read_ahead(start..start + len);
-        // `mlockall` has charged the whole map to the limit, so this fails only at an unreadable page. The reader of
-        // that page reports it as damage.
-        // SAFETY: the range is inside the mapping, and the call changes no content.
-        let _ = unsafe { mlock(map.address.add(start).cast_mut().cast(), len) };
+        // The reader of an unreadable page reports it as damage.
+        // SAFETY: as above.
+        let _ = unsafe { mlock(address, len) };
     }
+    Ok(())
 }
 
 #[cfg(test)]

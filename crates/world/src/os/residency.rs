@@ -144,7 +144,7 @@ pub fn can_tell_cold_pages() -> bool {
 
 fn is_untouched_page_cold() -> bool {
     use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
-    // Even mlockall leaves a page without any access untouched.
+    // Even an embedder's mlockall leaves a page without any access untouched.
     // SAFETY: a new mapping at an address of the kernel's choice cannot overlap existing memory.
     let Ok(page) = (unsafe { mmap_anonymous(std::ptr::null_mut(), 1, ProtFlags::empty(), MapFlags::PRIVATE) }) else {
         return false;
