@@ -35,15 +35,20 @@ pub(crate) fn peer_urls(context: &Context) -> Result<Vec<String>, Exit> {
     Ok(text.split(',').map(str::to_owned).collect())
 }
 
+pub(crate) fn has_id(member: &Member, text: &str) -> bool {
+    parse_uint(text, 16, 64).is_ok_and(|id| id == member.id)
+}
+
 /// The member with this ID, or else with this name.
-pub(crate) fn find_member<'m>(members: &'m [Member], text: &str) -> Result<Option<&'m Member>, Exit> {
-    let with_id = members
-        .iter()
-        .find(|member| parse_uint(text, 16, 64).is_ok_and(|id| id == member.id));
+pub(crate) fn find_member<'m>(
+    members: impl Iterator<Item = &'m Member> + Clone,
+    text: &str,
+) -> Result<Option<&'m Member>, String> {
+    let with_id = members.clone().find(|member| has_id(member, text));
     // A member that has never started has an empty name.
-    let named = Vec::from_iter(members.iter().filter(|member| !text.is_empty() && member.name == text));
+    let named = Vec::from_iter(members.filter(|member| !text.is_empty() && member.name == text));
     if with_id.is_none() && named.len() > 1 {
-        return Err(Exit::arguments(format!("several members are called {}: give the ID", quote(text))));
+        return Err(format!("several members are called {}: give the ID", quote(text)));
     }
     Ok(with_id.or(named.first().copied()))
 }
@@ -56,7 +61,9 @@ async fn resolve(session: &Session, text: &str, bad: fn(String) -> String) -> Re
         return parsed;
     }
     match session.timed_client().unobserved().member_list(&MemberListRequest::default()).await {
-        Ok(list) => find_member(&list.members, text)?.map_or(parsed, |member| Ok(member.id)),
+        Ok(list) => find_member(list.members.iter(), text)
+            .map_err(Exit::arguments)?
+            .map_or(parsed, |member| Ok(member.id)),
         Err(error) => parsed.map_err(|_| error.into()),
     }
 }
@@ -249,7 +256,7 @@ mod tests {
     fn an_id_goes_before_a_name_and_a_name_must_be_unique() {
         let members =
             [(0xa, "b"), (0xb, "e1"), (1, "twin"), (2, "twin"), (3, "")].map(|(id, name)| member(id, name, false));
-        let id = |text| find_member(&members, text).ok().map(|found| found.map(|member| member.id));
+        let id = |text| find_member(members.iter(), text).ok().map(|found| found.map(|member| member.id));
         assert_eq!(
             ["b", "e1", "twin", ""].map(id),
             [Some(Some(0xb)), Some(Some(0xb)), None, Some(None)]

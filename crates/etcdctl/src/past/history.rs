@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use ::backup::format_millis;
 use api::pb::mvccpb::KeyValue;
 use etcdutl::{Change, Period, Ticker, printable};
-use kubernetes::Object;
 use serde::Serialize;
 use serde_json::json;
 
 use super::Invocation;
 use super::selection::Point;
 use super::source::Search;
-use super::values::{Values, for_terminal, indented};
+use super::values::{Decoded, Values, for_terminal, indented};
 use crate::exit::Exit;
 use crate::print;
 
@@ -58,14 +57,17 @@ pub(super) fn operation(change: &Change) -> &'static str {
     }
 }
 
-pub(super) fn manager(change: &Change) -> Option<String> {
+/// The value before the change, and the one after it.
+pub(super) fn decode(change: &Change) -> [Option<Decoded<'_>>; 2] {
+    [&change.before, &change.after].map(|kv| kv.as_ref().map(Decoded::new))
+}
+
+pub(super) fn manager(change: &Change, versions: &[Option<Decoded<'_>>; 2]) -> Option<String> {
     if !has_origin(change) {
         return None;
     }
-    let object = |kv: &Option<KeyValue>| Object::read(&kv.as_ref()?.value);
-    Some(printable(
-        object(&change.after)?.manager(object(&change.before).as_ref())?.as_bytes(),
-    ))
+    let [before, after] = versions.each_ref().map(|value| value.as_ref()?.object.as_ref());
+    Some(printable(after?.manager(before)?.as_bytes()))
 }
 
 impl Row {
@@ -73,16 +75,17 @@ impl Row {
         let values = Values {
             shows_secrets: flags.flag("show-secrets"),
         };
-        let (before, after) = (change.before.as_ref(), change.after.as_ref());
+        let versions = decode(change);
+        let [before, after] = versions.each_ref().map(Option::as_ref);
         let unknown = || vec!["(the previous value is compacted)".to_owned()];
         Row {
             revision: change.revision,
             time: change.time.map(format_millis),
             operation: operation(change),
             key: printable(&change.key),
-            manager: manager(change),
+            manager: manager(change, &versions),
             value: match flags.flag("values") {
-                true => after.or(before).map_or_else(unknown, |kv| for_terminal(&values.lines(kv))),
+                true => after.or(before).map_or_else(unknown, |value| for_terminal(&values.lines(value))),
                 false => Vec::new(),
             },
             diff: match flags.flag("diff") {

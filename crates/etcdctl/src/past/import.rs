@@ -5,7 +5,6 @@ use std::path::Path;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
-use client::Client;
 use etcdutl::{Keys, Ticker, printable};
 use kubernetes::Namespace;
 use serde_json::json;
@@ -19,19 +18,6 @@ use crate::{Context, print};
 
 fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
     Ok(file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key"))
-}
-
-async fn check_encryption_keys(file: &Keys, keys: &[KeyValue], client: Client) -> Result<(), Exit> {
-    let mut encrypted = Vec::new();
-    for key in keys {
-        // The name is enough, so the values need not fit into memory.
-        if let Some(name) = kubernetes::encryption_key(&load(file, key)?.value) {
-            encrypted.push((key.key.clone(), name.to_vec()));
-        }
-    }
-    let everything = Selection::Prefix(Bytes::new());
-    print::without_blocking(move || objects::check_encryption_keys(&everything, encrypted, &State::latest(&client)))
-        .await
 }
 
 pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
@@ -78,7 +64,13 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
             format!("in this snapshot, namespace {namespace} is already being deleted: {advice}"),
         ));
     }
-    let order = objects::order(&mut keys, layout.as_ref(), |key| load(&file, key))?;
+    // The name of each encryption key is enough, so the values need not fit into memory.
+    let mut encrypted = Vec::new();
+    let order = objects::order(&mut keys, layout.as_ref(), |key| {
+        let kv = load(&file, key)?;
+        encrypted.extend(kubernetes::encryption_key(&kv.value).map(|name| (key.key.clone(), name.to_vec())));
+        Ok(kv)
+    })?;
     drop(reading);
     let is_namespace = namespace.is_some();
     match order.exposed_claim {
@@ -95,7 +87,11 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     let session = context.connect().await?;
     let is_json = session.printer().is_json()?;
     if !context.flags.flag("allow-unused-encryption-key") {
-        check_encryption_keys(&file, &keys, session.timed_client()).await?;
+        let (everything, client) = (Selection::Prefix(Bytes::new()), session.timed_client());
+        print::without_blocking(move || {
+            objects::check_encryption_keys(&everything, encrypted, &State::latest(&client))
+        })
+        .await?;
     }
     let mut writer = Writer::new(session.timed_client(), is_json);
     (writer.overwrites, writer.is_dry_run) = (context.flags.flag("overwrite"), context.flags.flag("dry-run"));

@@ -43,7 +43,7 @@ pub(super) struct Order {
 pub(super) fn order(
     keys: &mut Vec<KeyValue>,
     namespace: Option<&Namespace<'_>>,
-    load: impl Fn(&KeyValue) -> Result<KeyValue, Exit>,
+    mut load: impl FnMut(&KeyValue) -> Result<KeyValue, Exit>,
 ) -> Result<Order, Exit> {
     let objects = keys.iter().map(|key| Ok(Ownership::read(&expanded(&load(key)?)?)));
     let objects = objects.collect::<Result<Vec<_>, Exit>>()?;

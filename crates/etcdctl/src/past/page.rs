@@ -6,18 +6,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use api::pb::etcdserverpb::RangeRequest;
-use api::pb::mvccpb::KeyValue;
 use client::Client;
 use compat::strconv::escape;
 use console::{Detail, Lookup, Subject};
 use etcdutl::Change;
-use kubernetes::Object;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::selection::Selection;
 use super::source::{Access, Search, Source, probe};
-use super::values::{Form, Values, stored};
+use super::values::{Decoded, Form, Values, stored};
 use super::{get, history};
 use crate::exit::Exit;
 
@@ -34,7 +32,7 @@ pub(crate) async fn look_up(client: Client, access: Arc<Access>, lookup: Lookup)
     let selection = match lookup.subject {
         Subject::Value => {
             let kv = client.range(&local(get(&lookup.key))).await?.kvs.pop();
-            return Ok(json!({"value": kv.map(|kv| value(&kv, lookup.detail))}));
+            return Ok(json!({"value": kv.map(|kv| value(&Decoded::new(&kv), lookup.detail))}));
         }
         Subject::Changes => Selection::Key(lookup.key.clone()),
         Subject::Deletions => Selection::Prefix(lookup.key.clone()),
@@ -72,15 +70,16 @@ fn changes(source: &Source, selection: &Selection, lookup: &Lookup) -> Result<Va
     })?;
     let end = |revision: i64| json!({"revision": revision.to_string(), "time": source.time_of(revision)});
     let row = |change: &Change| {
-        let (before, after) = (change.before.as_ref(), change.after.as_ref());
+        let versions = history::decode(change);
+        let [before, after] = versions.each_ref().map(Option::as_ref);
         let has_diff = lookup.detail != Detail::Size && before.is_some() && after.is_some();
         json!({
             "key": escape(&change.key),
             "revision": change.revision.to_string(),
             "time": change.time.or_else(|| source.time_of(change.revision)),
             "operation": history::operation(change),
-            "manager": history::manager(change),
-            "value": after.or(before).map(|kv| value(kv, lookup.detail)),
+            "manager": history::manager(change, &versions),
+            "value": after.or(before).map(|it| value(it, lookup.detail)),
             "diff": has_diff.then(|| values(lookup.detail).diff(before, after)),
         })
     };
@@ -100,11 +99,12 @@ fn values(detail: Detail) -> Values {
     }
 }
 
-fn value(kv: &KeyValue, detail: Detail) -> Value {
+fn value(value: &Decoded<'_>, detail: Detail) -> Value {
+    let kv = value.kv;
     let mut json = json!({"revision": kv.mod_revision.to_string(), "version": kv.version, "bytes": kv.value.len()});
     if detail != Detail::Size {
-        let (form, text) = values(detail).text(kv);
-        let hides = values(detail).hides(kv, Object::read(&kv.value).as_ref());
+        let (form, text) = values(detail).text(value);
+        let hides = values(detail).hides(value);
         let shown = |(form, text): (Form, String)| json!({"form": form, "text": text});
         json["hidesSecret"] = (hides && kubernetes::encryption_key(&kv.value).is_none()).into();
         json["stored"] = json!((form == Form::Decoded && !hides).then(|| shown(stored(&kv.value))));

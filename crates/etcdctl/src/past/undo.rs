@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::plan::{self, Action, Proposal, Requests, Step};
 use super::selection::{Point, Selection};
-use super::values::{Values, for_terminal, indented};
+use super::values::{Decoded, Values, for_terminal, indented};
 use super::writer::{Outcome, Writer};
 use super::{Invocation, objects, wait};
 use crate::exit::{ERROR, Exit};
@@ -261,7 +261,8 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
         key: printable(&step.key),
         is_write: step.write().is_some(),
         diff: if shows_diff(step) {
-            for_terminal(&values.diff(step.now.as_ref(), step.then.as_ref()))
+            let [now, then] = [&step.now, &step.then].map(|kv| kv.as_ref().map(Decoded::new));
+            for_terminal(&values.diff(now.as_ref(), then.as_ref()))
         } else {
             Vec::new()
         },

@@ -39,15 +39,29 @@ pub(super) fn stored(value: &[u8]) -> (Form, String) {
     }
 }
 
+/// A stored value with the Kubernetes object in it, which takes long to decode.
+pub(super) struct Decoded<'k> {
+    pub kv: &'k KeyValue,
+    pub object: Option<Object>,
+}
+
+impl Decoded<'_> {
+    pub(super) fn new(kv: &KeyValue) -> Decoded<'_> {
+        Decoded {
+            kv,
+            object: Object::read(&kv.value),
+        }
+    }
+}
+
 impl Values {
-    pub(super) fn hides(self, kv: &KeyValue, object: Option<&Object>) -> bool {
-        !self.shows_secrets && kubernetes::is_secret(&kv.key, object)
+    pub(super) fn hides(self, Decoded { kv, object }: &Decoded<'_>) -> bool {
+        !self.shows_secrets && kubernetes::is_secret(&kv.key, object.as_ref())
     }
 
-    pub(super) fn text(self, kv: &KeyValue) -> (Form, String) {
-        let object = Object::read(&kv.value);
-        let hides = self.hides(kv, object.as_ref());
-        match (object, kubernetes::encryption_key(&kv.value)) {
+    pub(super) fn text(self, value: &Decoded<'_>) -> (Form, String) {
+        let (kv, hides) = (value.kv, self.hides(value));
+        match (&value.object, kubernetes::encryption_key(&kv.value)) {
             (Some(object), _) if !hides || object.text("/kind") == "Secret" => {
                 (Form::Decoded, format!("{:#}", object.shown(hides)))
             }
@@ -60,15 +74,15 @@ impl Values {
         }
     }
 
-    pub(super) fn lines(self, kv: &KeyValue) -> Vec<String> {
-        self.text(kv).1.split('\n').map(str::to_owned).collect()
+    pub(super) fn lines(self, value: &Decoded<'_>) -> Vec<String> {
+        self.text(value).1.split('\n').map(str::to_owned).collect()
     }
 
     /// Each line begins with `-`, `+`, or a space.
-    pub(super) fn diff(self, old: Option<&KeyValue>, new: Option<&KeyValue>) -> Vec<String> {
-        let lines = [old, new].map(|kv| kv.map(|kv| self.lines(kv)).unwrap_or_default());
+    pub(super) fn diff(self, old: Option<&Decoded<'_>>, new: Option<&Decoded<'_>>) -> Vec<String> {
+        let lines = [old, new].map(|value| value.map(|value| self.lines(value)).unwrap_or_default());
         if lines[0] == lines[1] {
-            let remark = match old.map(|kv| &kv.value) == new.map(|kv| &kv.value) {
+            let remark = match old.map(|it| &it.kv.value) == new.map(|it| &it.kv.value) {
                 true => "  (the value is the same)",
                 false => "  (only data that is not shown differs)",
             };
@@ -89,22 +103,20 @@ impl Values {
             }
         }
         if let (Some(old), Some(new)) = (old, new)
-            && self.hidden_lines(old) != self.hidden_lines(new)
+            && self.hidden_lines(old, &before) != self.hidden_lines(new, &after)
         {
             shown.push("  (hidden data differs too)".to_owned());
         }
         shown
     }
 
-    fn hidden_lines(self, kv: &KeyValue) -> Vec<String> {
-        if !self.hides(kv, Object::read(&kv.value).as_ref()) {
+    fn hidden_lines(self, value: &Decoded<'_>, shown: &[&str]) -> Vec<String> {
+        if !self.hides(value) {
             return Vec::new();
         }
-        let (shown, mut all) = (
-            HashSet::<String>::from_iter(self.lines(kv)),
-            Values { shows_secrets: true }.lines(kv),
-        );
-        all.retain(|line| !shown.contains(line));
+        let shown = HashSet::<&str>::from_iter(shown.iter().copied());
+        let mut all = Values { shows_secrets: true }.lines(value);
+        all.retain(|line| !shown.contains(line.as_str()));
         all
     }
 }

@@ -126,7 +126,7 @@ impl Writer {
                 }
                 batch.push(kv);
             }
-            if self.waiting.remove(&batch[0].key) {
+            if self.waiting.remove(&batch[0].key) && !self.is_dry_run {
                 tokio::time::sleep(PAUSE).await;
             }
             let mut result = self.write_batch(&batch).await;

@@ -16,7 +16,7 @@ use client::Client;
 use etcdutl::Progress;
 use serde_json::json;
 
-use crate::cluster::{assignments, peer_urls, promote_at_any_endpoint, startup_settings};
+use crate::cluster::{assignments, find_member, has_id, peer_urls, promote_at_any_endpoint, startup_settings};
 use crate::exit::{ERROR, Exit, error_text};
 use crate::print::{self, member_id};
 use crate::settings::Session;
@@ -73,23 +73,12 @@ impl<'m> Pair<'m> {
             member.peer_ur_ls.len() == urls.len() && urls.iter().all(|url| member.peer_ur_ls.contains(url))
         };
         let new = members.iter().find(is_new);
-        let others = || members.iter().filter(|member| new.is_none_or(|new| new.id != member.id));
-        let mut named = others().filter(|member| member.name == target);
-        let old = match (named.next(), named.next()) {
-            (Some(_), Some(_)) => {
-                return Err(format!("several members are called {target}: give the ID of the one to replace"));
-            }
-            (Some(old), None) => Some(old),
-            (None, _) => others().find(|member| has_id(member, target)),
-        };
+        let others = members.iter().filter(|member| new.is_none_or(|new| new.id != member.id));
+        let old = find_member(others, target)?;
         // A learner with that name is the new member, whose predecessor is already removed.
         let itself = new.filter(|new| has_id(new, target) || !new.is_learner && new.name == target);
         Ok(Pair { old: old.or(itself), new })
     }
-}
-
-fn has_id(member: &Member, text: &str) -> bool {
-    u64::from_str_radix(text, 16) == Ok(member.id)
 }
 
 fn display_name(member: &Member) -> String {

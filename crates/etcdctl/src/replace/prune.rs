@@ -41,7 +41,7 @@ async fn member_prune(mut context: Context) -> Result<(), Exit> {
             .timed_client()
             .member_list(&MemberListRequest { linearizable: true })
             .await?;
-        match find_member(&list.members, &name)? {
+        match find_member(list.members.iter(), &name).map_err(Exit::arguments)? {
             Some(member) => urls.extend(member.peer_ur_ls.clone()),
             None => skip(&name, "name or ID"),
         }
