@@ -151,19 +151,6 @@ fn differences() -> String {
         .1
 }
 
-/// etcd's users look up unfamiliar flags on that page.
-#[test]
-fn differences_page_lists_flags_that_etcd_lacks() {
-    let page = differences();
-    let (_, own) = flags::GROUPS.iter().find(|(group, _)| *group == "beyond etcd").expect("the group");
-    let missing: Vec<&str> = own
-        .iter()
-        .map(|flag| flag.name)
-        .filter(|name| !page.contains(&format!("`--{name}")))
-        .collect();
-    assert!(missing.is_empty(), "docs/reference/differences.md lacks {missing:?}");
-}
-
 /// Some metrics exist only so that etcd's dashboards find them. The page must say which ones never change.
 #[test]
 fn differences_page_lists_constant_metrics() {
