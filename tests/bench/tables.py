@@ -2,6 +2,7 @@
 
 import math
 import re
+import statistics
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -134,16 +135,50 @@ def distant(default: Figures, early: Figures) -> str:
     return table(["request", "etcd", "Quorate", "Quorate with `EarlyCommit`"], rows)
 
 
-def failover(output: str) -> str:
+def labelled(runs: dict[str, Figures]) -> Figures:
+    return {f"{label}: {name}": cells for label, figures in runs.items() for name, cells in figures.items()}
+
+
+def operations(outputs: dict[str, str]) -> str:
+    """There are hundreds of operations, so each interface gets its median, and its worst one."""
+
+    def row(size: str, scenario: str, interface: str) -> list[str]:
+        lines = (line for line in outputs[size].splitlines() if line.startswith(f"| `{scenario}"))
+        ratios = {name: float(cells.ratio) for name, cells in parse("\n".join(lines)).items()}
+        worst = max(ratios, key=ratios.__getitem__)
+        median = statistics.median(ratios.values())
+        return [f"{interface}, {size}", f"`{worst.rpartition(' (')[0]}`", str(len(ratios)), f"{median:.2f}", f"{ratios[worst]:.2f}"]
+
+    interfaces = {"rpcs": "gRPC", "routes": "gateway", "commands": "commands"}
+    rows = (row(size, *interface) for interface in interfaces.items() for size in outputs)
+    return table(["interface", "worst operation", "operations", "median ratio", "worst ratio"], rows, labels=2)
+
+
+def summary(runs: dict[str, Figures], gaps: list[list[str]]) -> str:
+    """For the README."""
+    etcd, quorate = (row for row in gaps if row[0] == "killed")
+    chosen = {
+        "p99 write on a quiet cluster (ms)": runs["quiet"]["p99 write of one client (ms)"],
+        "p99 write at a member whose syncs take 30 ms longer (ms)": runs["slow-disk"]["p99 write (ms)"],
+        "p99 write during a compaction, with 500 Kubernetes nodes (ms)": runs["compaction"]["p99 write during compactions (ms)"],
+        "median pause in writes after the leader is killed (ms)": Cells(etcd[2], quorate[2], ""),
+        "puts that fail in that test (%)": Cells(etcd[4], quorate[4], ""),
+        "CPU per member for 12 s at 200 requests a second (s)": runs["light"]["CPU per member (s)"],
+        "anonymous memory per member at that rate (MiB)": runs["light"]["peak memory per member (MiB)"],
+    }
+    header = ["[measured](docs/reference/performance.md) on three members", "etcd 3.7.5", "Quorate"]
+    return table(header, ([name, cells.etcd, cells.quorate] for name, cells in chosen.items()))
+
+
+def failover(output: str) -> list[list[str]]:
     summary = r"other-puts: (\d+) of (\d+) calls failed; longest pause: median (\d+) ms, maximum (\d+) ms"
     found = re.findall(rf"== (\w+) (\w+)\n.*?{summary}", output, re.DOTALL)
     if len(found) != output.count("== "):
         raise ValueError(f"cannot read the output of failover:\n{output}")
-    rows = (
+    return [
         [{"kill": "killed", "freeze": "frozen"}[fault], server, median, maximum, rounded(100 * int(failed) / int(total))]
         for fault, server, failed, total, median, maximum in found
-    )
-    return table(["leader", "server", "median gap (ms)", "maximum gap (ms)", "failed puts (%)"], rows, labels=2)
+    ]
 
 
 def calibration(figures: Figures) -> str:
@@ -156,7 +191,12 @@ def calibration(figures: Figures) -> str:
 def render(results: dict[str, str]) -> dict[str, str]:
     runs = {name: parse(output) for name, output in results.items()}
     incidents = [name for name in runs["outages"] if ": " in name or "backup" in name]
+    gaps = failover(results["failover"])
     return {
+        "summary": summary(runs, gaps),
+        "quiet": compared(runs["quiet"] | labelled({"slow disk": runs["slow-disk"]})),
+        "storage": compared(runs["compaction-rate"] | labelled({"churn": runs["churn"]})),
+        "operations": operations({size: results[f"{size}-operations"] for size in ("small", "large")}),
         "loads": loads({"5,000 nodes": runs["cold-5000"], "30,000 nodes": runs["cold-30000"]}, LOAD_FIGURES),
         "small-host": loads({f"{server}: {nodes:,}": runs[f"small-{server}-{nodes}"] for server, nodes in SMALL_HOST}, SMALL_HOST_FIGURES),
         "outages": table(["figure", "Quorate"], ([name, runs["outages"][name].quorate] for name in incidents)),
@@ -166,7 +206,7 @@ def render(results: dict[str, str]) -> dict[str, str]:
         "compaction": compaction(runs["compaction"], runs["cold-compaction"]),
         "light": compared(runs["light"]),
         "distant": distant(runs["distant"], runs["distant-early"]),
-        "failover": failover(results["failover"]),
+        "failover": table(["leader", "server", "median gap (ms)", "maximum gap (ms)", "failed puts (%)"], gaps, labels=2),
         "large": compared(runs["crash"]),
         "sizing": sizing(runs),
     }
