@@ -55,6 +55,7 @@ for option; do
   case $option in
     -pEnvironmentFile=-*) [ ! -e "${option#*=-}" ] || . "${option#*=-}" ;;
     -pEnvironmentFile=*) . "${option#*=}" ;;
+    -E*) export "${option#-E}" ;;
     -*) ;;
     *) exec "$@" ;;
   esac
