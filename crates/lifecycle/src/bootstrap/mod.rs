@@ -1,7 +1,7 @@
 //! Opens or creates a data directory, and builds the member's state machines from it.
 //!
-//! `docs/internals/data-directory.md#startup` and `docs/internals/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
-//! hang, or start with acknowledged writes lost, startup fails with advice.
+//! `docs/internals/data-directory.md#startup` and `docs/internals/peer-protocol.md#bootstrap` list the checks.
+//! Where etcd would hang, or start with acknowledged writes lost, startup fails with advice.
 
 pub(crate) mod assessment;
 mod clean_stop;
@@ -281,8 +281,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         entries: log.entries,
         applied,
         snapshot: (RaftIndex(snapshot.index.unwrap_or(0)), Term(snapshot.term.unwrap_or(0))),
-        // As of the consistent index: the applier skips the changes up to it, and replays later ones
-        // (`docs/internals/data-directory.md#startup`).
+        // As of the consistent index: the applier skips the changes up to it, and replays later ones.
         conf_state: database.state.conf_state(),
         tick: config.tick,
         election_ticks: config.election_ticks,

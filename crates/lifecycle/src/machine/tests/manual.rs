@@ -52,8 +52,8 @@ fn processes(cell: &str) -> Vec<Process> {
         }),
         "has `--force-new-cluster`" => with_data(stored::standing(Force::Once)),
         "has that flag twice" => with_data(stored::standing(Force::Twice)),
-        "was recovered, or restored alone" => recovered(stored::rivals()),
-        "has failed in that way, or cannot read `member/predecessor`" => {
+        "first starts after a recovery, or a restore of itself alone" => recovered(stored::rivals()),
+        "was refused at that start, or cannot read `member/predecessor`" => {
             return [Recovery::Refused, Recovery::Unreadable(String::new())].map(recovered).into();
         }
         "is empty" => blank(),
