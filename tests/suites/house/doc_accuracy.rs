@@ -121,7 +121,7 @@ fn ignored_flags_are_documented() {
         }
     }
     let mut code = String::new();
-    for name in ["config", "service"] {
+    for name in ["config", "service", "server"] {
         collect(&root().join("crates").join(name).join("src"), &mut code);
     }
     let used: BTreeSet<&str> = code
