@@ -304,7 +304,7 @@ impl Catalog {
 
     fn ambiguous(&self, reason: &str, candidates: &[&History]) -> Failure {
         let advice = format!(
-            "Use the URL of the history that you want. Delete the directory of one that is no longer needed.\n{}",
+            "Use the URL of the history that you want. To delete one that is no longer needed, run etcdutl backup retire URL.\n{}",
             self.describe(candidates)
         );
         Failure::new(format!("{}: {reason}", self.target)).advise(advice)

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use api::ClusterId;
-use backup::History;
+use backup::{History, Target};
 use lifecycle::{
     Assessment, Config, Invitation, Lineage, LineageFiles, Overview, Owner, Predecessor, Remedy, TicketFile,
 };
@@ -227,7 +227,9 @@ impl Host<'_> {
             bump_revision,
             mark_compacted: bump_revision > 0,
         };
-        let source = restore::restore_above(self.disk, &request, self.highest_revision(), logger)?.source;
+        let backed_up = self.highest_backed_up();
+        let highest = self.highest_revision().max(backed_up.clone().unwrap_or(0));
+        let source = restore::restore_above(self.disk, &request, highest, logger)?.source;
         // A cluster on other hosts is not this one's to replace, as in a rehearsal.
         let local = found.map(|found| (found.overview.log.identity.map(|(id, _)| id), &found.overview.members));
         let of_source = (source.cluster(), &source.members);
@@ -251,11 +253,28 @@ impl Host<'_> {
         let revision = source.point.revision;
         // This host may have lost its data, and founded a cluster alone.
         let mut voters = replaced.iter().map(|(_, state, own)| other_voters(state, own));
+        let mut report = format!("Possible data loss: every write after revision {revision} of the old cluster.\n");
+        if let Err(problem) = backed_up {
+            report += &format!(
+                "Warning: the backup could not be read: {problem}. Clients may have seen higher revisions than the new \
+                 ones, so restart them all.\n"
+            );
+        }
         Ok(Staged {
-            report: format!("Possible data loss: every write after revision {revision} of the old cluster.\n"),
+            report,
             others: voters.find(|voters| !voters.is_empty()).unwrap_or_default(),
             point: (!is_deliberate).then_some(source.point),
         })
+    }
+
+    /// The backup may be all that shows the revisions of an earlier recovery.
+    fn highest_backed_up(&self) -> Result<i64, String> {
+        let url = &self.settings.server.backup_to;
+        if url.is_empty() {
+            return Ok(0);
+        }
+        let histories = History::list_all(&Target::open(url)?.read_only()).map_err(|error| error.to_string())?;
+        Ok(histories.iter().map(History::highest_revision).max().unwrap_or(0))
     }
 
     fn staged_owner(&self) -> Result<Owner, Failure> {

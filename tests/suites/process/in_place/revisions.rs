@@ -1,4 +1,4 @@
-//! Every way to a new cluster passes the revisions that any file on its host shows.
+//! Every way to a new cluster passes the revisions that any file on its host, or its backup, shows.
 
 use std::fs;
 use std::path::Path;
@@ -86,5 +86,33 @@ async fn a_force_passes_a_recovery_that_was_undone() {
     hosts.stop([0]);
     hosts.run(0, printed(&report, "--undo")).unwrap();
     hosts.cluster.add_flags(0, &["--force-new-cluster"]);
+    assert_passes(&mut hosts, 0, issued).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_snapshot_on_an_empty_host_passes_the_revisions_in_its_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("backups");
+    let url = testkit::member::backup_target(&target);
+    let mut hosts = Hosts::start(dir.path(), 1, &[&format!("--backup-to={url}")]).await;
+    let restore = hosts.save();
+    hosts.run(0, &restore).unwrap();
+    hosts.cluster.restart(0);
+    hosts.cluster.put(0, "key", "new").await;
+    let issued = hosts.revision(0).await;
+    let backup = format!("etcdctl --endpoints=127.0.0.1:{} backup now", hosts.cluster.specs[0].client_port);
+    until(async || hosts.run(0, &backup), String::new).await;
+    hosts.stop([0]);
+
+    let unmounted = dir.path().join("unmounted");
+    fs::rename(&target, &unmounted).unwrap();
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    let report = hosts.run(0, &restore).unwrap();
+    assert!(report.contains("the backup could not be read"), "{report}");
+    hosts.run(0, printed(&report, "--undo")).unwrap();
+    fs::rename(unmounted, target).unwrap();
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    hosts.run(0, &restore).unwrap();
     assert_passes(&mut hosts, 0, issued).await;
 }
