@@ -141,7 +141,7 @@ stage_test_build() {
   install -D "$executable" "$tool/integration"
 }
 
-stage client-libraries default idle "the lab's clients in Go, Java, Python and Node" "go-tools" "root mount netns tun" \
+stage client-libraries release idle "the lab's clients in Go, Java, Python and Node" "go-tools" "root mount netns tun" \
   "go python3 node npm javac mvn"
 stage_client_libraries() { tests/lab/clients/install "$cache/clients" clientv3 etcdctl python node jetcd; }
 
@@ -273,7 +273,7 @@ mixed_tests() { # GO_BIN
   tests/suites/interop/certificates "$bin" "$1"
 }
 
-stage mixed35 default test "mixed clusters with etcd 3.5" "binaries go-tools etcd35" "offline" "python3 openssl"
+stage mixed35 release test "mixed clusters with etcd 3.5" "binaries go-tools etcd35" "offline" "python3 openssl"
 stage_mixed35() { mixed_tests "$go35"; }
 
 stage mixed37 default test "mixed clusters with etcd 3.7" "binaries go-tools etcd37" "offline" "python3 openssl"
@@ -292,7 +292,7 @@ stage_shadow() {
   for pid in "${pids[@]}"; do wait "$pid"; done
 }
 
-stage hosts default test "signals, locks, networks, forms of a host and seccomp filters, compared with etcd" "binaries etcd37" \
+stage hosts release test "signals, locks, networks, forms of a host and seccomp filters, compared with etcd" "binaries etcd37" \
   "root mount netns ipv6" "python3 ip openssl systemd-analyze"
 stage_hosts() { timeout 900 tests/suites/hosts/run "$bin" "$go37"; }
 
@@ -309,8 +309,9 @@ stage_tools_matrix_all() {
 # The recordings have Raft terms, and a stall of a second causes an election.
 stage golden default alone "golden files of etcd 3.7.4" "binaries" "offline" "python3 openssl"
 stage_golden() {
+  tests/suites/golden/gateway "$bin" &
   tests/suites/golden/etcdctl "$bin"
-  tests/suites/golden/gateway "$bin"
+  wait $!
 }
 
 stage backup default test "backups to mocks of object stores and credential services" "binaries go-tools" "offline" "python3 openssl"
@@ -389,33 +390,32 @@ stage_handbook() {
   timeout 300 tests/suites/handbook/logins "$bin"
 }
 
-stage careless default test "a careless operator installs, renews and rotates" "binaries" "root mount netns" "python3 ip jq curl faketime"
+stage careless default test "a careless operator installs, renews and rotates; in a release, also at random" "binaries" "root mount netns" "python3 ip jq curl faketime"
 stage_careless() {
-  local seeds=2
-  [[ $tier != release ]] || seeds=40
-  { printf '0 %s\n' "refusals new_disks remove_and_add reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory renumber"; seq "$seeds"; } |
+  local steps=("refusals new_disks remove_and_add reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory renumber")
+  { printf '0 %s\n' "${steps[@]}"; [[ $tier != release ]] || seq 40; } |
     xargs -L 1 -P 4 timeout --foreground 900 tests/suites/handbook/careless "$bin"
 }
 
-stage sites default test "failover, failback and switchover between two sites" "packages tools" "root mount netns" \
+stage sites release test "failover, failback and switchover between two sites" "packages tools" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_sites() { timeout 600 tests/suites/handbook/sites "$artifacts" "$tool/faults"; }
 
-stage migrate default test "a shadow, and migrations from etcd 3.5 and 3.6 and back" "packages etcd35 etcd36" "root mount netns" \
+stage migrate default test "a shadow, and a migration from etcd 3.6 and back; in a release, also 3.5" "packages etcd35 etcd36" "root mount netns" \
   "python3 ip jq pgrep"
 stage_migrate() {
-  local reference
-  for reference in "$go35" "$go36"; do timeout 600 tests/suites/handbook/trial "$artifacts" "$reference"; done
+  timeout 600 tests/suites/handbook/trial "$artifacts" "$go36"
+  [[ $tier != release ]] || timeout 600 tests/suites/handbook/trial "$artifacts" "$go35"
 }
 
-stage migrated default test "the procedures on a cluster that etcd has founded" "packages etcd36" "root mount netns" \
+stage migrated release test "the procedures on a cluster that etcd has founded" "packages etcd36" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_migrated() { timeout 600 tests/suites/handbook/migrated "$artifacts" "$go36"; }
 
 stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
 stage_clients() { tests/suites/interop/run "$bin" "$go35" "$tool/rust-client"; }
 
-stage harm default alone "failover, members that half work, and hiccups compared with etcd" "binaries tools client-libraries etcd37" \
+stage harm release alone "failover, members that half work, and hiccups compared with etcd" "binaries tools client-libraries etcd37" \
   "root mount netns tun" "nginx haproxy ip"
 stage_harm() { scenarios harm default --etcd "$go37"; }
 
@@ -438,7 +438,7 @@ stage_doctor() {
     { echo "the lab did not report a doctor that crashes"; return 1; }
 }
 
-stage endurance default alone "three minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
+stage endurance release alone "three minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
   "ip mkfs.ext4"
 stage_endurance() {
   local seed=${QUORATE_SEED:-} commit
@@ -461,7 +461,7 @@ stage_chart() {
 stage chart-steps default test "the chart's steps in etcdctl, on real members" "binaries go-tools" "offline" "python3 openssl"
 stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 
-stage chart-restore default test "the Helm guide's restore, on a real API server" "binaries go-tools" "micromamba history" "python3 openssl"
+stage chart-restore release test "the Helm guide's restore, on a real API server" "binaries go-tools" "micromamba history" "python3 openssl"
 stage_chart_restore() {
   local tools=$cache/chart-restore
   [[ -x $tools/bin/kube-apiserver ]] ||
