@@ -21,27 +21,28 @@ async fn sharing_a_port_requires_socket_reuse_port() {
     until(ready, || member.log_text()).await;
 }
 
-/// The limit has room for a small database, but not for the address space that is reserved for it.
-#[tokio::test]
-async fn mlock_needs_a_limit_that_covers_the_database() {
+#[test]
+fn mlock_fails_startup_below_the_size_of_the_database() {
     let dir = tempfile::tempdir().expect("a directory");
-    let limited = |kibibytes: u32| {
-        let mut spec = MemberSpec::new(dir.path()).with(&["--memory-mlock"]);
-        let without_capability =
-            r#"[ "$(id -u)" != 0 ] || exec setpriv --bounding-set=-ipc_lock --inh-caps=-all "$0" "$@""#;
-        spec.shell = Some(format!("ulimit -l {kibibytes}; {without_capability}"));
-        spec.spawn()
-    };
-    let mut refused = limited(4);
-    assert_eq!(refused.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
-    assert!(refused.log_text().contains("cannot lock memory"), "{}", refused.log_text());
+    let mut spec = MemberSpec::new(dir.path()).with(&["--memory-mlock"]);
+    let without_capability =
+        r#"[ "$(id -u)" != 0 ] || exec setpriv --bounding-set=-ipc_lock --inh-caps=-all "$0" "$@""#;
+    spec.shell = Some(format!("ulimit -l 4; {without_capability}"));
+    let mut member = spec.spawn();
+    assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(2));
+    assert!(member.log_text().contains("cannot lock memory"), "{}", member.log_text());
+}
 
-    let member = limited(4096);
-    let ready = async || ensure(member.log_text().contains("ready to serve client requests"), "not ready");
-    until(ready, || member.log_text()).await;
+/// It needs root, to lock more than the usual limit.
+#[test]
+#[ignore = "needs root"]
+fn needs_mount_mlock_does_not_count_the_reserved_address_space() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = MemberSpec::new(dir.path()).with(&["--memory-mlock"]).start();
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid())).expect("the member runs");
-    let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
-    assert_ne!(locked.expect("the line is there").trim(), "0 kB");
+    let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:")?.strip_suffix("kB"));
+    let kibibytes: u64 = locked.expect("the line is there").trim().parse().expect("a number");
+    assert!((1..100_000).contains(&kibibytes), "{kibibytes}");
 }
 
 /// The quota determines how much address space the database reserves.

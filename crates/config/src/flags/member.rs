@@ -140,7 +140,7 @@ pub(super) const MEMBER: &[Flag] = &[
         "memory-mlock",
         Bool(|c| &mut c.memory_mlock),
         "false",
-        "Lock the whole database in RAM.",
+        "Lock the whole database in RAM; LimitMEMLOCK (ulimit -l) must cover its file.",
     ),
     of_member(
         "name",

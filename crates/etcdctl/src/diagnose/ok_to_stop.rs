@@ -67,7 +67,9 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
                 return Ok(());
             }
             Err(StopRefusal::Argument(reason)) => return Err(Exit::arguments(reason)),
-            Err(StopRefusal::Never(reason)) => return refuse(&reason, ". Skip this check only if you accept an outage"),
+            Err(StopRefusal::Never(reason)) => {
+                return refuse(&reason, ". Skip this check only if you accept an outage");
+            }
             Err(StopRefusal::NotNow(reason)) => reason,
         };
         if !waits || !timeout.is_zero() && started.elapsed() >= timeout {
