@@ -18,7 +18,35 @@ pub struct RecordSum {
     pub len: u32,
 }
 
+/// A record of the `key` bucket that a scan has read.
+#[derive(Clone, Copy)]
+pub struct ScannedRecord<'v> {
+    pub key: &'v [u8],
+    pub value: &'v [u8],
+    /// The CRC-32C of both, if the scan has verified it.
+    pub(crate) crc: Option<u32>,
+}
+
+impl ScannedRecord<'_> {
+    /// Below this, reading a record again is faster than combining its checksum.
+    const COMBINED_BYTES: usize = 1024;
+
+    /// Continues a CRC-32C with the key and the value.
+    pub fn append_to(self, hash: u32) -> u32 {
+        let len = self.key.len() + self.value.len();
+        match self.crc {
+            Some(crc) if len >= ScannedRecord::COMBINED_BYTES => crate::crc::combine(hash, crc, len as u32),
+            _ => crc32c::crc32c_append(crc32c::crc32c_append(hash, self.key), self.value),
+        }
+    }
+}
+
 impl RecordSum {
+    /// As [`ScannedRecord::append_to`].
+    pub fn append_to(&self, hash: u32) -> u32 {
+        crate::crc::combine(hash, self.crc, self.len)
+    }
+
     fn of(at: RevisionKey, value: &[u8]) -> RecordSum {
         at.with_bytes(|key| RecordSum {
             at,

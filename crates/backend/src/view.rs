@@ -11,7 +11,7 @@ use world::cold;
 use crate::checksums::{Checks, Position, Values};
 use crate::pending::{Epoch, EpochView};
 use crate::schema;
-use crate::{BackendError, Bucket, KeyReader, RevisionKey};
+use crate::{BackendError, Bucket, KeyReader, RevisionKey, ScannedRecord};
 
 /// Called with a key and its value; `Break` ends the scan.
 pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
@@ -157,7 +157,7 @@ impl ReadView {
     /// Visits the entries with `from <= key` and (unless `to` is empty) `key < to`, in key order.
     pub fn scan(&self, bucket: Bucket, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         if bucket == Bucket::Key {
-            self.scan_keys(from, to, visit)
+            self.scan_records(from, to, &mut |record| visit(record.key, record.value))
         } else {
             self.scan_small(bucket, from, to, visit)
         }
@@ -183,7 +183,13 @@ impl ReadView {
         result
     }
 
-    fn scan_keys(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
+    /// As [`ReadView::scan`] of the `key` bucket, for a caller that hashes the records.
+    pub fn scan_records(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(ScannedRecord<'_>) -> ControlFlow<()>,
+    ) -> Result<(), BackendError> {
         let deletes = self.pending().any(|p| p.end.deletes > 0);
         let is_inside = |key: &[u8]| (from.is_empty() || key >= from) && (to.is_empty() || key < to);
         let first = RevisionKey::parse(from).filter(|at| at.revision.main >= 0).unwrap_or_default();
@@ -194,13 +200,15 @@ impl ReadView {
             let found = element
                 .map_err(|error| self.damaged(error))?
                 .filter(|(key, _)| to.is_empty() || *key < to);
+            let mut crc = None;
             if let Some((checks, entries)) = &mut expected {
                 let entry = entries.next().filter(|entry| entry.position.key().with_bytes(is_inside));
                 checks.compare(entry, found, Values::MustMatch)?;
+                crc = entry.map(|entry| entry.record);
             }
             let Some((key, value)) = found else { break };
             let is_deleted = deletes && RevisionKey::parse(key).is_some_and(|k| self.deleted(k));
-            if !is_deleted && visit(key, value).is_break() {
+            if !is_deleted && visit(ScannedRecord { key, value, crc }).is_break() {
                 return Ok(());
             }
             element = cursor.next();
@@ -215,7 +223,11 @@ impl ReadView {
                 if !to.is_empty() && key >= to {
                     return None;
                 }
-                Some(visit(key, &put.value))
+                Some(visit(ScannedRecord {
+                    key,
+                    value: &put.value,
+                    crc: None,
+                }))
             });
             if !matches!(flow, Some(ControlFlow::Continue(()))) {
                 return Ok(());
@@ -285,6 +297,13 @@ impl ReadView {
         let mut hash = 0;
         for name in self.state.base.buckets()? {
             hash = crc32c::crc32c_append(hash, name);
+            if name == Bucket::Key.name() {
+                self.scan_records(&[], &[], &mut |record| {
+                    hash = record.append_to(hash);
+                    ControlFlow::Continue(())
+                })?;
+                continue;
+            }
             let mut add = |key: &[u8], value: &[u8]| {
                 if name != Bucket::Meta.name() || !schema::is_local(key) {
                     hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);

@@ -1,6 +1,8 @@
 //! HashKV: a checksum of the readable history up to a revision, which is equal on all members
 //! (`docs/internals/data-directory.md#hashes`).
 
+use std::ops::ControlFlow;
+
 use api::Revision;
 use backend::{Bucket, ReadView, RecordSum, RevisionKey};
 use parking_lot::Mutex;
@@ -46,15 +48,9 @@ impl<'k> Hasher<'k> {
         Hasher { hash, ..self }
     }
 
-    pub(crate) fn add(&mut self, at: RevisionKey, key: &[u8], value: &[u8]) {
-        if self.covers(at) {
-            self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
-        }
-    }
-
     pub(crate) fn add_sum(&mut self, record: &RecordSum) {
         if self.covers(record.at) {
-            self.hash = crate::crc::combine(self.hash, record.crc, record.len);
+            self.hash = record.append_to(self.hash);
         }
     }
 
@@ -64,13 +60,18 @@ impl<'k> Hasher<'k> {
         end: Revision,
         survives: impl Fn(RevisionKey) -> bool,
     ) -> Result<(), MvccError> {
-        view.try_scan(Bucket::Key, &[], &end.to_key(), |key, value| {
-            let at = RevisionKey::parse(key).ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
-            if survives(at) {
-                self.add(at, key, value);
+        let mut result = Ok(());
+        view.scan_records(&[], &end.to_key(), &mut |record| {
+            let Some(at) = RevisionKey::parse(record.key) else {
+                result = Err(MvccError::NotARevision(record.key.to_vec()));
+                return ControlFlow::Break(());
+            };
+            if survives(at) && self.covers(at) {
+                self.hash = record.append_to(self.hash);
             }
-            Ok(())
-        })
+            ControlFlow::Continue(())
+        })?;
+        result
     }
 
     fn add_sums(

@@ -23,7 +23,6 @@
 
 pub mod check;
 mod compact;
-mod crc;
 mod error;
 mod foresight;
 mod gosort;

@@ -7,6 +7,7 @@ mod corruption;
 mod crash;
 mod cursors;
 mod fixtures;
+mod hashes;
 mod history;
 mod model;
 mod outlines;
