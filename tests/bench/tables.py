@@ -144,7 +144,7 @@ def operations(outputs: dict[str, str]) -> str:
 
     def row(size: str, scenario: str, interface: str) -> list[str]:
         lines = (line for line in outputs[size].splitlines() if line.startswith(f"| `{scenario}"))
-        ratios = {name: float(cells.ratio) for name, cells in parse("\n".join(lines)).items()}
+        ratios = {name: float(cells.ratio) for name, cells in parse("\n".join(lines)).items() if cells.ratio}
         worst = max(ratios, key=ratios.__getitem__)
         median = statistics.median(ratios.values())
         return [f"{interface}, {size}", f"`{worst.rpartition(' (')[0]}`", str(len(ratios)), f"{median:.2f}", f"{ratios[worst]:.2f}"]

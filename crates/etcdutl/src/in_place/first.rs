@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use api::ClusterId;
 use backup::{History, Target};
+use compat::zap::Level;
 use lifecycle::{
     Assessment, Config, Invitation, Lineage, LineageFiles, Overview, Owner, Predecessor, Remedy, TicketFile,
 };
@@ -227,7 +228,7 @@ impl Host<'_> {
             bump_revision,
             mark_compacted: bump_revision > 0,
         };
-        let backed_up = self.highest_backed_up();
+        let backed_up = self.highest_backed_up(logger);
         let highest = self.highest_revision().max(backed_up.clone().unwrap_or(0));
         let source = restore::restore_above(self.disk, &request, highest, logger)?.source;
         // A cluster on other hosts is not this one's to replace, as in a rehearsal.
@@ -268,11 +269,12 @@ impl Host<'_> {
     }
 
     /// The backup may be all that shows the revisions of an earlier recovery.
-    fn highest_backed_up(&self) -> Result<i64, String> {
+    fn highest_backed_up(&self, logger: Logger) -> Result<i64, String> {
         let url = &self.settings.server.backup_to;
         if url.is_empty() {
             return Ok(0);
         }
+        logger(Level::Info, "listing the member's backup, to pass its revisions", &[]);
         let histories = History::list_all(&Target::open(url)?.read_only()).map_err(|error| error.to_string())?;
         Ok(histories.iter().map(History::highest_revision).max().unwrap_or(0))
     }
