@@ -90,7 +90,7 @@ stage_go_tools() {
   go -C tests test ./bench
 }
 
-stage etcd34 default test "Debian 12's etcd 3.4.23" "" "debian" ""
+stage etcd34 release test "Debian 12's etcd 3.4.23" "" "debian" ""
 stage_etcd34() { tests/harness/reference/debian "$cache/etcd-3.4" 3.4; }
 
 stage etcd35 default test "Debian's etcd 3.5" "" "debian" ""
@@ -159,7 +159,7 @@ stage_clippy() {
 }
 
 # The other stages build with debug assertions, and with the features that the tests enable.
-stage clippy-shipped default spare "clippy, with the features of the shipped binaries" "clippy" "" "$rust"
+stage clippy-shipped release spare "clippy, with the features of the shipped binaries" "clippy" "" "$rust"
 stage_clippy_shipped() {
   CARGO_TARGET_DIR=$cache/check CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
     cargo clippy --locked --package={etcd,etcdctl,etcdutl} -- -D warnings
@@ -216,7 +216,7 @@ stage_monitoring() { tests/suites/monitoring/run "$tool/etcd-failpoints"; }
 stage raft-scripts default idle "Go raft's test scripts and bbolt's check, from their modules" "test-build" "" "$rust go"
 stage_raft_scripts() { filtered_tests --test integration -- --ignored needs_go_; }
 
-stage shared-tests default idle "Rust tests that read the shared directory" "test-build" "shared" "$rust"
+stage shared-tests release idle "Rust tests that read the shared directory" "test-build" "shared" "$rust"
 stage_shared_tests() {
   # With the variable set, these open every recorded data directory, not only the selection in tests/data.
   QUORATE_SHARED=$shared filtered_tests --test integration -- data_dirs:: sets::
@@ -282,11 +282,10 @@ stage_mixed37() {
   tests/suites/interop/births "$bin" "$go37"
 }
 
-stage shadow default test "faults of a shadow beside etcd 3.7; in a release, also 3.5 and 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
+stage shadow release test "faults of a shadow beside etcd 3.5, 3.6 and 3.7" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
 stage_shadow() {
-  local reference pid pids=() references=("$go37")
-  [[ $tier != release ]] || references+=("$go35" "$go36")
-  for reference in "${references[@]}"; do
+  local reference pid pids=()
+  for reference in "$go35" "$go36" "$go37"; do
     timeout 1200 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
   done
   for pid in "${pids[@]}"; do wait "$pid"; done
@@ -296,7 +295,7 @@ stage hosts release test "signals, locks, networks, forms of a host and seccomp 
   "root mount netns ipv6" "python3 ip openssl systemd-analyze"
 stage_hosts() { timeout 900 tests/suites/hosts/run "$bin" "$go37"; }
 
-stage tools-matrix default test "etcdctl and the gRPC proxy under faults, against Quorate, etcd 3.4 and 3.7" \
+stage tools-matrix release test "etcdctl and the gRPC proxy under faults, against Quorate, etcd 3.4 and 3.7" \
   "binaries go-tools etcd34 etcd37" "offline" "python3"
 stage_tools_matrix() { tests/suites/tools/run "$bin" "$go37" --etcd34 "$go34"; }
 
@@ -390,10 +389,9 @@ stage_handbook() {
   timeout 300 tests/suites/handbook/logins "$bin"
 }
 
-stage careless default test "a careless operator installs, renews and rotates; in a release, also at random" "binaries" "root mount netns" "python3 ip jq curl faketime"
+stage careless release test "a careless operator installs, renews and rotates at random" "binaries" "root mount netns" "python3 ip jq curl faketime"
 stage_careless() {
-  local steps=("refusals new_disks remove_and_add reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory renumber")
-  { printf '0 %s\n' "${steps[@]}"; [[ $tier != release ]] || seq 40; } |
+  { printf '0 %s\n' "refusals new_disks remove_and_add reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory renumber"; seq 40; } |
     xargs -L 1 -P 4 timeout --foreground 900 tests/suites/handbook/careless "$bin"
 }
 
@@ -419,7 +417,7 @@ stage harm release alone "failover, members that half work, and hiccups compared
   "root mount netns tun" "nginx haproxy ip"
 stage_harm() { scenarios harm default --etcd "$go37"; }
 
-stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries tools etcd37" "root mount netns tun cgroup" "ip faketime"
+stage doctor release alone "etcdctl doctor on clusters with injected faults" "binaries tools etcd37" "root mount netns tun cgroup" "ip faketime"
 stage_doctor() {
   local options=(--etcd "$go37" --faketime /usr/lib/*/faketime/libfaketimeMT.so.1)
   # faketime is a preloaded library, which static binaries ignore. These are the Debian package's.
