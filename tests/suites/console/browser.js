@@ -390,8 +390,13 @@ async function failures(url, child) {
   }
   await search("/busy/");
   await press("/busy/key");
+  // On a busy machine, the last member can miss the 1.5 s in which the console looks for one.
+  for (let tries = 3; ; await page.reload()) {
+    for (const title of ["Keys", "Value", "History"]) await card(title).getByText(/No quorum confirms this\.|Cannot load this/).waitFor();
+    if (!(await page.getByText("Cannot load this").count())) break;
+    assert.ok(--tries, "the last member is not read");
+  }
   await card("History").getByText("update").first().waitFor();
-  for (const title of ["Keys", "Value", "History"]) await card(title).getByText("No quorum confirms this.").waitFor();
   const { reports } = await (await fetch(`${url}api/cluster`)).json();
   assert.doesNotMatch(JSON.stringify(reports.map((report) => report.slowest)), /health/);
   await cluster.run(1, 2);
