@@ -572,12 +572,16 @@ async fn the_end_of_a_backup_does_not_replace_newer_data() {
     let (target, away) = (dir.path().join("backups"), dir.path().join("away"));
     let url = testkit::member::backup_target(&target);
     let mut hosts = Hosts::start(dir.path(), 2, &[&format!("--backup-to={url}")]).await;
-    let list = || hosts.run(0, &format!("etcdutl backup history {url} key"));
-    until(
-        async || ensure(list().is_ok_and(|it| it.contains("PUT")), "behind"),
-        || format!("{:?}", list()),
-    )
-    .await;
+    // The first write can be in the snapshot. Only an entry in a segment proves that the WAL continues the backup.
+    for key in ["first", "second"] {
+        hosts.cluster.put(0, key, "").await;
+        let list = || hosts.run(0, &format!("etcdutl backup history {url} {key}"));
+        until(
+            async || ensure(list().is_ok_and(|it| it.contains("PUT")), "behind"),
+            || format!("{:?}", list()),
+        )
+        .await;
+    }
     fs::rename(&target, &away).unwrap();
     hosts.cluster.put(0, "key", "late").await;
     hosts.cluster.wait_for_convergence().await;
