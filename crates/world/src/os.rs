@@ -414,6 +414,10 @@ impl Map for OsMap {
         use page_cache::CHUNK_BYTES;
         use rustix::mm::{Advice, madvise};
         let (start, end) = (bytes.start - bytes.start % rustix::param::page_size(), bytes.end.min(self.len));
+        // A system call for each leaf would cost a warm scan a third as much as verifying the leaf.
+        if self.residency.peek(start..end) {
+            return;
+        }
         for at in (start..end).step_by(CHUNK_BYTES) {
             // SAFETY: the range is inside the mapping, and the advice changes no content. A failure only costs speed.
             let _ =

@@ -48,7 +48,18 @@ impl<P: Pages> Residency<P> {
         }
     }
 
-    fn has_pages(&self, mut pages: RangeInclusive<usize>, now_ms: u64) -> bool {
+    /// As [`Residency::all_cached`], for pages that are about to be read.
+    fn has_pages(&self, pages: RangeInclusive<usize>, now_ms: u64) -> bool {
+        self.all_cached(pages, now_ms, |slot, bit, is_cached| {
+            if !is_cached {
+                self.pressure_until_ms.store(now_ms + PRESSURE_MS, Relaxed);
+            } else if slot.used.load(Relaxed) & bit == 0 {
+                slot.used.fetch_or(bit, Relaxed);
+            }
+        })
+    }
+
+    fn all_cached(&self, mut pages: RangeInclusive<usize>, now_ms: u64, note: impl Fn(&Slot, u32, bool)) -> bool {
         let is_under_pressure = now_ms < self.pressure_until_ms.load(Relaxed);
         let period_ms = if is_under_pressure { SHORT_PERIOD_MS } else { PERIOD_MS };
         let period = ((now_ms / period_ms) << 1 | u64::from(is_under_pressure)) & 0xffff;
@@ -66,11 +77,7 @@ impl<P: Pages> Residency<P> {
                     self.mark_used(block * BLOCK_PAGES, used & cached);
                 }
             }
-            if cached & bit == 0 {
-                self.pressure_until_ms.store(now_ms + PRESSURE_MS, Relaxed);
-            } else if slot.used.load(Relaxed) & bit == 0 {
-                slot.used.fetch_or(bit, Relaxed);
-            }
+            note(slot, bit, cached & bit != 0);
             cached & bit != 0
         })
     }
@@ -89,8 +96,16 @@ impl<P: Pages> Residency<P> {
 impl Residency<MappedPages> {
     /// `bytes` is a range of offsets in the map.
     pub(crate) fn contains(&self, bytes: Range<usize>) -> bool {
-        let shift = self.pages.shift;
-        self.has_pages(bytes.start >> shift..=bytes.end.saturating_sub(1) >> shift, coarse_ms())
+        self.has_pages(self.pages_of(bytes), coarse_ms())
+    }
+
+    /// As [`Residency::contains`], but the pages do not count as used, so that a scan displaces no hot ones.
+    pub(crate) fn peek(&self, bytes: Range<usize>) -> bool {
+        self.all_cached(self.pages_of(bytes), coarse_ms(), |_, _, _| {})
+    }
+
+    fn pages_of(&self, bytes: Range<usize>) -> RangeInclusive<usize> {
+        bytes.start >> self.pages.shift..=bytes.end.saturating_sub(1) >> self.pages.shift
     }
 }
 
