@@ -288,6 +288,11 @@ impl<S: Storage> RawNode<S> {
         self.raft.has_pending_conf_change()
     }
 
+    /// Not in Go raft. Whether that change is committed, so that other members may have applied it.
+    pub fn is_applying_conf_change(&self) -> bool {
+        self.raft.is_applying_conf_change()
+    }
+
     /// Not in Go raft. Tells a follower that the leader of `term`, with which it forms a quorum, has synced up to `index`.
     /// It commits as far as its own Raft log is durable too, if that entry is from `term` (Raft paper, section 5.4.2).
     pub fn commit_synced(&mut self, term: u64, index: u64) {

@@ -67,11 +67,12 @@ impl Replicator {
         self.has_accepting_leader() && !self.is_departing() && !self.would_drop_conf_change(kinds)
     }
 
-    /// Whether these include a membership change that Raft would silently drop. A new leader accepts none until it has
-    /// applied the entries that it inherited.
+    /// Whether these include a membership change that Raft would silently drop, although it follows a finished one: the
+    /// leader has not applied the entries that it inherited, or the last committed change. A change that competes with
+    /// an uncommitted one is still dropped, because its guards have not seen that one.
     pub(super) fn would_drop_conf_change(&self, mut kinds: impl Iterator<Item = EntryKind>) -> bool {
-        let is_settled =
-            self.role != Role::Leader || self.first_commit_in_term.is_some_and(|first| first <= self.applied);
+        let has_applied_inherited = self.first_commit_in_term.is_some_and(|first| first <= self.applied);
+        let is_settled = self.role != Role::Leader || (has_applied_inherited && !self.node.is_applying_conf_change());
         !is_settled && kinds.any(|kind| kind == EntryKind::ConfChange)
     }
 

@@ -14,6 +14,10 @@ impl<S: Storage> Raft<S> {
         self.pending_conf_index > self.log.applied
     }
 
+    pub(crate) fn is_applying_conf_change(&self) -> bool {
+        self.has_pending_conf_change() && self.pending_conf_index <= self.log.committed
+    }
+
     /// Switches to the configuration that `change` produces. Called when its entry is applied.
     ///
     /// # Errors

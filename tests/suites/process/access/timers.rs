@@ -66,15 +66,11 @@ async fn every_method_completes_at_every_role_without_a_tick() {
             assert!(!has_waited, "{method} {request} at m{index}: {result}\n{}", cluster.log(index));
         }
     }
-    // As in etcd, the leader drops a change of the membership until it has applied the last one, and a follower can be first.
-    let await_leader = async || cluster.get(leader, "key", false).await;
     for index in [leader, follower] {
         let caller = caller_at(&cluster, index, &anonymous).await;
         let id = add_learner(&caller, free_port()).await;
-        await_leader().await;
         let update = format!(r#"{{"ID":"{id}","peerURLs":["http://127.0.0.1:{}"]}}"#, free_port());
         caller.succeed("Cluster/MemberUpdate", &update).await;
-        await_leader().await;
         caller.succeed("Cluster/MemberRemove", &format!(r#"{{"ID":"{id}"}}"#)).await;
         caller.succeed("KV/Put", r#"{"key":"YQ=="}"#).await;
         let revision = cluster.status(index).await.header.unwrap().revision;

@@ -91,6 +91,29 @@ fn a_new_leader_loses_no_membership_change() {
     assert_eq!(cluster.applied[new], [Bytes::from("p7")]);
 }
 
+/// A follower can apply a change, and answer its client, before the leader has applied it.
+#[test]
+fn a_slow_leader_loses_no_change_that_follows_a_finished_one() {
+    let mut cluster = TestCluster::new(5);
+    let leader = cluster.elect();
+    let [follower, first, second] = [1, 2, 3].map(|offset| (leader + offset) % 5);
+    let mut held = Vec::new();
+    let mut inputs = VecDeque::from([(follower, removal(first))]);
+    while let Some((at, input)) = inputs.pop_front() {
+        if at == leader && matches!(input, Input::Applied(..)) {
+            held.push((at, input));
+            continue;
+        }
+        for effect in step(&mut cluster.members[at], input) {
+            cluster.carry_out(at, effect, &mut inputs);
+        }
+    }
+    assert!(!held.is_empty(), "the leader is applying the first change");
+    cluster.step(follower, removal(second));
+    cluster.step_at_once(held);
+    assert_eq!(cluster.members[leader].status().peers.len(), 3);
+}
+
 #[test]
 fn a_member_stops_proposing_once_its_removal_is_appended() {
     let mut cluster = TestCluster::new(3);
