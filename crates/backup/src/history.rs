@@ -147,6 +147,11 @@ impl History {
         summaries.map(|summary| summary.revision).fold(highest, i64::max)
     }
 
+    /// The same for several histories, or 0 for none.
+    pub fn highest_revision_of<'h>(histories: impl IntoIterator<Item = &'h History>) -> i64 {
+        histories.into_iter().map(History::highest_revision).max().unwrap_or(0)
+    }
+
     /// The revision at `index` is at most this, by the names of the objects that end no later. An entry creates at most
     /// one revision, so this can be far below the revision in the name of a segment that ends within a backlog.
     pub fn revision_bound(&self, index: u64) -> Option<i64> {

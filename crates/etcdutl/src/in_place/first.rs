@@ -24,6 +24,9 @@ use crate::{Failure, files};
 const REPEATED: &str = "This recovery is already complete. Nothing was checked again: the report below is from that time. If \
                         the old cluster may have run since, or other data has changed, undo the recovery, and repeat it.\n";
 
+/// A backup that cannot be read may show any number of earlier recoveries. This passes a thousand.
+const BUMP_WITHOUT_BACKUP: u64 = 1000 * lifecycle::REVISION_BUMP;
+
 /// What the new cluster begins with.
 #[derive(Clone, Debug)]
 pub(crate) enum Data {
@@ -214,6 +217,11 @@ impl Host<'_> {
             Data::Backup { url, until, .. } => (url.into(), until, false),
             Data::Directories => unreachable!("directories are recovered, not restored"),
         };
+        let backed_up = self.highest_backed_up(data, logger);
+        let bump_revision = match backed_up {
+            Err(_) if bump_revision > 0 => bump_revision.max(BUMP_WITHOUT_BACKUP),
+            _ => bump_revision,
+        };
         let pairs: Vec<String> = in_place.peer_urls.iter().map(|url| format!("{}={url}", in_place.name)).collect();
         let request = Restore {
             snapshot,
@@ -228,7 +236,6 @@ impl Host<'_> {
             bump_revision,
             mark_compacted: bump_revision > 0,
         };
-        let backed_up = self.highest_backed_up(logger);
         let highest = self.highest_revision().max(backed_up.clone().unwrap_or(0));
         let source = restore::restore_above(self.disk, &request, highest, logger)?.source;
         // A cluster on other hosts is not this one's to replace, as in a rehearsal.
@@ -256,10 +263,7 @@ impl Host<'_> {
         let mut voters = replaced.iter().map(|(_, state, own)| other_voters(state, own));
         let mut report = format!("Possible data loss: every write after revision {revision} of the old cluster.\n");
         if let Err(problem) = backed_up {
-            report += &format!(
-                "Warning: the backup could not be read: {problem}. Clients may have seen higher revisions than the new \
-                 ones, so restart them all.\n"
-            );
+            report += &format!("The backup could not be read: {problem}. It may hold later writes.\n");
         }
         Ok(Staged {
             report,
@@ -269,14 +273,16 @@ impl Host<'_> {
     }
 
     /// The backup may be all that shows the revisions of an earlier recovery.
-    fn highest_backed_up(&self, logger: Logger) -> Result<i64, String> {
+    fn highest_backed_up(&self, data: &Data, logger: Logger) -> Result<i64, String> {
         let url = &self.settings.server.backup_to;
-        if url.is_empty() {
+        // A restore passes the revisions of its own source.
+        let is_source = matches!(data, Data::Backup { url: source, .. } if source == url);
+        if url.is_empty() || is_source {
             return Ok(0);
         }
         logger(Level::Info, "listing the member's backup, to pass its revisions", &[]);
         let histories = History::list_all(&Target::open(url)?.read_only()).map_err(|error| error.to_string())?;
-        Ok(histories.iter().map(History::highest_revision).max().unwrap_or(0))
+        Ok(History::highest_revision_of(&histories))
     }
 
     fn staged_owner(&self) -> Result<Owner, Failure> {

@@ -97,11 +97,7 @@ pub(super) fn compare(
     let all = histories
         .iter()
         .flat_map(|it| it.own.iter().chain(&it.successors).chain(&it.strangers));
-    let revision = if is_equal {
-        0
-    } else {
-        all.map(History::highest_revision).max().unwrap_or(0)
-    };
+    let revision = if is_equal { 0 } else { History::highest_revision_of(all) };
     let newest = histories.ok().and_then(|listed| listed.newest_proven());
     // Without a parent, a later restore would ask which history is meant.
     let origin = newest.or(verified).map(|history| {

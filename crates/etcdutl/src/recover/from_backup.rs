@@ -127,7 +127,7 @@ pub(crate) fn recover(
         ancestry: ancestry(disk, &survivors, history, own, &mut members),
     };
     // Clients may have seen the revisions of any other history.
-    let backed_up = catalog.all.iter().map(History::highest_revision).max().unwrap_or(0);
+    let backed_up = History::highest_revision_of(&catalog.all);
     let bump = request.bump(disk, &survivors, &plan, backed_up);
     let (outcome, ready) = build(disk, data, own, &output, bump, options, logger).map_err(explain)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);

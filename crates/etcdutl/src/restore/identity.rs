@@ -33,7 +33,7 @@ impl Identity<'_> {
             .histories
             .iter()
             .filter(|history| own.is_none_or(|own| history.cluster() != Some(own.0)));
-        others.map(History::highest_revision).fold(self.reached.revision, i64::max)
+        History::highest_revision_of(others).max(self.reached.revision)
     }
 
     /// Members that are restored one after another agree on it, although the old cluster still writes.

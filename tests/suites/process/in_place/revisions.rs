@@ -109,8 +109,9 @@ async fn a_snapshot_on_an_empty_host_passes_the_revisions_in_its_backup() {
     fs::rename(&target, &unmounted).unwrap();
     fs::remove_dir_all(hosts.data(0)).unwrap();
     let report = hosts.run(0, &restore).unwrap();
-    assert!(report.contains("the backup could not be read"), "{report}");
-    hosts.run(0, printed(&report, "--undo")).unwrap();
+    assert!(report.contains("The backup could not be read"), "{report}");
+    assert_passes(&mut hosts, 0, issued).await;
+    hosts.stop([0]);
     fs::rename(unmounted, target).unwrap();
     fs::remove_dir_all(hosts.data(0)).unwrap();
     hosts.run(0, &restore).unwrap();
