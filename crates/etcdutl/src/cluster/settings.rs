@@ -16,7 +16,7 @@ pub(crate) const OWN_URLS: [&str; 4] = [
 
 /// The package's unit, for the binary of the archive.
 pub(crate) fn unit() -> String {
-    include_str!("../../../../packaging/etcd.service").replace("/usr/bin/etcd", "/usr/local/bin/etcd")
+    crate::in_place::PACKAGED_UNIT.replace("/usr/bin/etcd", "/usr/local/bin/etcd")
 }
 
 /// Whether the host's address is one of loopback, as in a trial on a single machine.

@@ -9,6 +9,7 @@ mod point;
 mod rejoin;
 mod settings;
 mod undo;
+mod unit;
 
 use std::net::TcpListener;
 
@@ -26,6 +27,7 @@ pub(crate) use point::Point;
 pub(crate) use rejoin::{Rejoin, rejoin};
 pub(crate) use settings::Sources;
 pub(crate) use undo::undo;
+pub(crate) use unit::PACKAGED as PACKAGED_UNIT;
 
 /// A host whose member is stopped, and has one whole set of files.
 struct Host<'a> {

@@ -1,5 +1,6 @@
 //! The settings of this host's member, read as its service would read them.
 
+use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,15 +11,14 @@ use compat::initial_cluster::InitialCluster;
 use lifecycle::Overview;
 use world::DynDisk;
 
+use super::unit::Unit;
 use crate::print::shell_word;
 use crate::{Failure, files};
 
-/// The package's unit reads them in this order.
-const PACKAGE_FILES: [&str; 2] = ["/etc/default/etcd", "/etc/etcd/etcd.conf"];
 const HOW_TO_NAME: &str = "Name the file with the member's variables (--env-file), or give its flags after --, as in \
     `-- --config-file=FILE`";
 
-/// Where the settings are. The default stands for the package's files.
+/// Where the settings are. The default stands for the etcd service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
     pub env_files: Vec<String>,
@@ -45,27 +45,25 @@ impl Sources {
             .collect()
     }
 
-    fn environment(&self) -> Result<Vec<(String, String)>, Failure> {
-        let mut files: Vec<&str> = self.env_files.iter().map(String::as_str).collect();
-        let mut variables = Vec::new();
-        if self.is_package() {
-            files.extend(PACKAGE_FILES.into_iter().filter(|file| !matches!(std::fs::exists(file), Ok(false))));
-            if files.is_empty() {
-                return Err(Failure::new(format!("{} does not exist", PACKAGE_FILES[1])).advise(HOW_TO_NAME));
-            }
-            let host = read("/proc/sys/kernel/hostname")?;
-            variables = config::parse_environment(&format!("ETCD_DATA_DIR=/var/lib/etcd/default\nETCD_NAME={host}"));
-        } else if files.is_empty() {
-            variables = config::environment();
+    fn unit(&self) -> Result<Unit, Failure> {
+        if !self.is_package() {
+            return Ok(Unit {
+                variables: if self.env_files.is_empty() {
+                    config::environment()
+                } else {
+                    Vec::new()
+                },
+                files: self.env_files.clone(),
+                flags: self.flags.clone(),
+            });
         }
-        for file in files {
-            let assigned = config::parse_environment(&read(file)?);
-            for (name, value) in assigned {
-                variables.retain(|(other, _)| *other != name);
-                variables.push((name, value));
-            }
+        let host = read("/proc/sys/kernel/hostname")?;
+        let unit = Unit::read("/etc/systemd/system".as_ref(), host.trim());
+        let unit = unit.map_err(|reason| Failure::new(reason).advise(HOW_TO_NAME))?;
+        if unit.files.is_empty() && unit.flags.is_empty() {
+            return Err(Failure::new("/etc/etcd/etcd.conf does not exist").advise(HOW_TO_NAME));
         }
-        Ok(variables)
+        Ok(unit)
     }
 }
 
@@ -83,7 +81,15 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn read(sources: &Sources) -> Result<Settings, Failure> {
-        let (environment, mut flags) = (sources.environment()?, sources.flags.clone());
+        let Unit {
+            mut variables,
+            files,
+            mut flags,
+        } = sources.unit()?;
+        for file in files {
+            variables.extend(config::parse_environment(&read(&file)?));
+        }
+        let environment = Vec::from_iter(BTreeMap::from_iter(variables));
         let of_unit = environment.iter().filter(|(name, _)| name == "DAEMON_ARGS");
         flags.extend(of_unit.flat_map(|(_, words)| words.split_whitespace().map(str::to_owned)));
         let server = config::of_stopped_member(&flags, &environment)
