@@ -87,9 +87,10 @@ pub(crate) fn after_add_host(directory: &Directory, host: &Host) -> String {
 
 pub(crate) fn after_move(directory: &Directory, host: &Host) -> String {
     let name = &host.name;
-    // A single member is never safe to stop, and no other one can take its request.
+    // With fewer than three members, none is ever safe to stop.
     let lead = match directory.description.hosts.len() {
-        1 => "1. Register the new address, with the old one in ETCDCTL_ENDPOINTS:".to_owned(),
+        ..3 => "1. Register the new address, with the old one in ETCDCTL_ENDPOINTS. The cluster is down in step 2:"
+            .to_owned(),
         _ => format!("1. Register the new address:\n     etcdctl member ok-to-stop {name} --wait"),
     };
     format!(
