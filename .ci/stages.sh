@@ -17,7 +17,7 @@
 previous_release=9e52c064
 
 rust="cargo cc"
-lab="python3 cc curl ip openssl pgrep systemd-analyze"
+lab="python3 cc curl dbus-daemon ip openssl pgrep systemd-analyze"
 go34=$cache/etcd-3.4/bin
 go35=$cache/etcd-3.5/bin
 go36=$cache/etcd-3.6/bin
@@ -493,6 +493,7 @@ stage previous release build "the previous release" "" "history" "$rust git"
 stage_previous() {
   local source=$cache/$previous_release
   [[ -d $source ]] || git archive --prefix="$previous_release/" "$previous_release" | tar --extract --directory "$cache"
+  ! command -v rustup >/dev/null || (cd "$source" && rustup toolchain install)
   # The test needs its behaviour, not its speed.
   (cd "$source" && QUORATE_COMMIT=$previous_release CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
     cargo build --locked --package={etcd,etcdctl,etcdutl})

@@ -83,7 +83,7 @@ def deploy(lab, references, install):
     for host in hosts:
         (host.bin / "sudo").write_text(SUDO)
         host.run("mkdir -p /root/volume/lost+found; cat >/etc/systemd/system/var-lib-etcd.mount; systemctl start var-lib-etcd.mount", stdin=VOLUME)
-        host.run(f"chmod +x /usr/local/bin/sudo; ln -s /lab/release/* .; {install}")
+        host.run(f"chmod +x /usr/local/bin/sudo; ln -s /lab/release/* .; systemctl start dbus; {install}")
     operator, etcdctl = Operator(lab, hosts), references / "etcd-3.7/bin/etcdctl"
     init, distribute, check = Page("deploy.md").blocks["Create the cluster"]
     printed = operator.run(init)
@@ -205,7 +205,8 @@ def shadow(lab, cache, references):
         first.run("kubectl create secret generic precious --from-literal=a=b; kubectl delete secret precious")
         deleted = {"deleted": "/registry/secrets/default/precious", "prefix": "/registry/secrets/"}
         until("the backup", lambda: "DELETE" in first.run(f"etcdutl backup history file:///lab/backups {deleted['deleted']}"))
-        page.run(first, "Recover deleted keys", **variables, **deleted)
+        plan = page.run(first, "Recover deleted keys", **variables, **deleted)
+        first.run(f". /etc/kubernetes/quorate.sh; {plan.splitlines()[-1]}")
         assert first.run("kubectl get secret precious -o jsonpath={.data.a}") == "Yg=="
         say("a deleted secret is back")
         remove()
