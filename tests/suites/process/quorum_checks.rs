@@ -6,10 +6,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use pb::request_op::Request;
 use prost::Message;
 
+use crate::lagging_follower::BRIEFLY;
 use crate::peer_identity::{Caller, JOIN, add_request, trial, unstarted};
 use crate::requests::{GRANT, TXN, send, txn_with_false_compare};
 use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, RANGE};
 use testkit::ports::free_port;
+use testkit::requests::gofail;
 use testkit::wait::{ensure, until};
 
 const LEASE: i64 = 7;
@@ -124,4 +126,32 @@ async fn two_voters_of_three_neither_add_a_voter_nor_remove_one_of_themselves() 
     let removed: Result<pb::MemberRemoveResponse, _> =
         cluster.try_call(0, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
     assert!(removed.unwrap_err().contains("unhealthy cluster"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_lagging_member_judges_a_change_by_the_current_members() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = unstarted(dir.path(), 2);
+    let failpoints = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    for (index, address) in failpoints.iter().enumerate() {
+        cluster.specs[index].environment.push(("GOFAIL_HTTP".into(), address.clone()));
+        cluster.restart(index);
+    }
+    let leader = cluster.leader().await;
+    let follower = 1 - leader;
+    let add_voter = async |index| {
+        cluster
+            .try_call::<pb::MemberAddResponse>(index, MEMBER_ADD, &add_request(free_port(), false))
+            .await
+    };
+    // Both must have been connected for some seconds.
+    let learner = add_request(free_port(), true);
+    let add_learner = async || cluster.try_call::<pb::MemberAddResponse>(follower, MEMBER_ADD, &learner).await;
+    until(add_learner, || cluster.log(follower)).await;
+    gofail(&failpoints[follower], "PUT", "/beforeApplyOneConfChange", BRIEFLY);
+    until(async || add_voter(leader).await, || cluster.log(leader)).await;
+    let refused = add_voter(follower).await.unwrap_err();
+    assert!(refused.contains("not enough started members"), "{refused}");
+    cluster.put(leader, "key", "value").await;
 }

@@ -59,6 +59,20 @@ impl Membership {
         })
     }
 
+    /// A member that has not applied the last change would judge by the wrong members, so it catches up and checks
+    /// again. The first check spares the caller that wait if there is no quorum.
+    async fn check_guards(
+        &self,
+        action: Action,
+        member: &Member,
+        check: impl Fn(&Guards<'_>) -> Result<(), Rejection>,
+    ) -> Result<(), Status> {
+        let run = || self.with_guards(&check).map_err(|rejection| self.reject(action, member, rejection));
+        run()?;
+        self.reads.read_index().await?;
+        run()
+    }
+
     /// Logs a guard's rejection in etcd's words.
     fn reject(&self, action: Action, member: &Member, rejection: Rejection) -> Status {
         let reason = match (rejection, action) {
@@ -92,8 +106,8 @@ impl Membership {
         self.damage.check_can_send_snapshot().await.map_err(|status| {
             self.log_rejection("rejecting member add request; cannot send a snapshot", &member, status)
         })?;
-        let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
-        checked.map_err(|rejection| self.reject(Action::Add, &member, rejection))?;
+        self.check_guards(Action::Add, &member, |guards| guards.check_add(member.is_learner))
+            .await?;
         if !member.is_learner {
             self.warn_if_quorum_at_risk(&member);
             return self.propose_change(MemberChange::Add(member), None).await;
@@ -179,10 +193,8 @@ impl Membership {
     /// # Errors
     /// As for `add_member`.
     pub(crate) async fn remove(&self, id: MemberId) -> Result<Vec<Member>, Status> {
-        let checked = self.with_guards(|guards| guards.check_remove(id));
-        checked.map_err(|rejection| {
-            self.reject(Action::Remove, &self.local.cluster.member(id).unwrap_or_default(), rejection)
-        })?;
+        let member = self.local.cluster.member(id).unwrap_or_default();
+        self.check_guards(Action::Remove, &member, |guards| guards.check_remove(id)).await?;
         self.leadership.take_from(id).await;
         self.propose_change(MemberChange::Remove(id.0), None).await
     }
