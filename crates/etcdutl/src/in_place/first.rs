@@ -263,7 +263,10 @@ impl Host<'_> {
         let mut voters = replaced.iter().map(|(_, state, own)| other_voters(state, own));
         let mut report = format!("Possible data loss: every write after revision {revision} of the old cluster.\n");
         if let Err(problem) = backed_up {
-            report += &format!("The backup could not be read: {problem}. It may hold later writes.\n");
+            report += &format!(
+                "The backup could not be read: {problem}. It may hold later writes. If an earlier restore could not \
+                 read it either, revisions can repeat, so restart all clients.\n"
+            );
         }
         Ok(Staged {
             report,

@@ -58,12 +58,7 @@ impl Sources {
             });
         }
         let host = read("/proc/sys/kernel/hostname")?;
-        let unit = Unit::read("/etc/systemd/system".as_ref(), host.trim());
-        let unit = unit.map_err(|reason| Failure::new(reason).advise(HOW_TO_NAME))?;
-        if unit.files.is_empty() && unit.flags.is_empty() {
-            return Err(Failure::new("/etc/etcd/etcd.conf does not exist").advise(HOW_TO_NAME));
-        }
-        Ok(unit)
+        Unit::read("/".as_ref(), host.trim()).map_err(|reason| Failure::new(reason).advise(HOW_TO_NAME))
     }
 }
 
