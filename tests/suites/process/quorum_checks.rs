@@ -1,5 +1,7 @@
 //! The requests that need a quorum, and the membership changes that would take it away.
 
+use std::path::Path;
+
 use api::pb::{etcdserverpb as pb, leasepb, quorate};
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -9,7 +11,7 @@ use prost::Message;
 use crate::lagging_follower::BRIEFLY;
 use crate::peer_identity::{Caller, JOIN, add_request, trial, unstarted};
 use crate::requests::{GRANT, TXN, send, txn_with_false_compare};
-use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, RANGE};
+use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, RANGE};
 use testkit::ports::free_port;
 use testkit::requests::gofail;
 use testkit::wait::{ensure, until};
@@ -128,30 +130,79 @@ async fn two_voters_of_three_neither_add_a_voter_nor_remove_one_of_themselves() 
     assert!(removed.unwrap_err().contains("unhealthy cluster"));
 }
 
+/// Two voters, and a learner that has caught up and then failed. With one more absent voter, any further one ends the
+/// quorum.
+struct Fragile {
+    cluster: Cluster,
+    failpoints: [String; 2],
+    leader: usize,
+    learner_id: u64,
+}
+
+impl Fragile {
+    async fn start(dir: &Path) -> Fragile {
+        let mut cluster = unstarted(dir, 3);
+        let failpoints = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+        let voters = [0, 1].map(|index| format!("m{index}=http://127.0.0.1:{}", cluster.specs[index].peer_port));
+        for (index, address) in failpoints.iter().enumerate() {
+            cluster.specs[index].environment.push(("GOFAIL_HTTP".into(), address.clone()));
+            cluster.add_flags(index, &[&format!("--initial-cluster={}", voters.join(","))]);
+            cluster.restart(index);
+        }
+        let leader = cluster.leader().await;
+        // This succeeds once both have been connected for some seconds.
+        let request = add_request(cluster.specs[2].peer_port, true);
+        let add = async || cluster.try_call(1 - leader, MEMBER_ADD, &request).await;
+        let added: pb::MemberAddResponse = until(add, || cluster.log(1 - leader)).await;
+        cluster.add_flags(2, &["--initial-cluster-state=existing"]);
+        cluster.restart(2);
+        // The learner must stay within a tenth of the leader's index.
+        for _ in 0..50 {
+            cluster.put(leader, "key", "value").await;
+        }
+        cluster.wait_for_convergence().await;
+        cluster.kill(2);
+        Fragile {
+            cluster,
+            failpoints,
+            leader,
+            learner_id: added.member.unwrap().id,
+        }
+    }
+
+    async fn add_voter(&self, index: usize) -> Result<pb::MemberAddResponse, String> {
+        self.cluster.try_call(index, MEMBER_ADD, &add_request(free_port(), false)).await
+    }
+
+    /// Returns while this voter does not know the new one yet.
+    async fn add_voter_unseen_by(&self, lagging: usize) {
+        gofail(&self.failpoints[lagging], "PUT", "/beforeApplyOneConfChange", BRIEFLY);
+        until(async || self.add_voter(1 - lagging).await, || self.cluster.log(1 - lagging)).await;
+    }
+}
+
 #[tokio::test]
 #[ignore = "long"]
-async fn a_lagging_member_judges_a_change_by_the_current_members() {
+async fn a_lagging_follower_judges_an_addition_by_the_current_members() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = unstarted(dir.path(), 2);
-    let failpoints = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
-    for (index, address) in failpoints.iter().enumerate() {
-        cluster.specs[index].environment.push(("GOFAIL_HTTP".into(), address.clone()));
-        cluster.restart(index);
-    }
-    let leader = cluster.leader().await;
-    let follower = 1 - leader;
-    let add_voter = async |index| {
-        cluster
-            .try_call::<pb::MemberAddResponse>(index, MEMBER_ADD, &add_request(free_port(), false))
-            .await
-    };
-    // Both must have been connected for some seconds.
-    let learner = add_request(free_port(), true);
-    let add_learner = async || cluster.try_call::<pb::MemberAddResponse>(follower, MEMBER_ADD, &learner).await;
-    until(add_learner, || cluster.log(follower)).await;
-    gofail(&failpoints[follower], "PUT", "/beforeApplyOneConfChange", BRIEFLY);
-    until(async || add_voter(leader).await, || cluster.log(leader)).await;
-    let refused = add_voter(follower).await.unwrap_err();
+    let fragile = Fragile::start(dir.path()).await;
+    fragile.add_voter_unseen_by(1 - fragile.leader).await;
+    let refused = fragile.add_voter(1 - fragile.leader).await.unwrap_err();
     assert!(refused.contains("not enough started members"), "{refused}");
-    cluster.put(leader, "key", "value").await;
+    fragile.cluster.put(fragile.leader, "key", "value").await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_lagging_leader_judges_a_promotion_by_the_current_members() {
+    let dir = tempfile::tempdir().unwrap();
+    let fragile = Fragile::start(dir.path()).await;
+    fragile.add_voter_unseen_by(fragile.leader).await;
+    let request = pb::MemberPromoteRequest { id: fragile.learner_id };
+    let promoted = fragile
+        .cluster
+        .try_call::<pb::MemberPromoteResponse>(fragile.leader, MEMBER_PROMOTE, &request);
+    let refused = promoted.await.unwrap_err();
+    assert!(refused.contains("in sync with leader"), "{refused}");
+    fragile.cluster.put(fragile.leader, "key", "value").await;
 }

@@ -338,11 +338,19 @@ impl Membership {
     }
 
     pub(crate) async fn promote_locally(&self, id: MemberId) -> Result<Vec<Member>, Status> {
-        let status = self.replication_status().await?;
-        match self.with_guards(|guards| guards.check_promote(id, &status)) {
+        let check = async || {
+            let status = self.replication_status().await?;
+            Ok::<_, Status>(self.with_guards(|guards| guards.check_promote(id, &status)))
+        };
+        let mut checked = check().await?;
+        // As in `check_guards`. The learner's own addition may also be unapplied.
+        if matches!(checked, Ok(()) | Err(Rejection::UnknownLearner)) {
+            self.reads.read_index().await?;
+            checked = check().await?;
+        }
+        match checked {
             Ok(()) => self.propose_change(MemberChange::Promote(id.0), None).await,
             Err(Rejection::UnknownLearner) => {
-                self.reads.read_index().await?;
                 let is_member = self.local.cluster.member(id).is_some();
                 Err(if is_member { Error::LearnerNotReady } else { Error::MemberNotFound }.into())
             }
