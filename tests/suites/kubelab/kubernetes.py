@@ -36,9 +36,10 @@ controlPlaneEndpoint: {SWITCH}:6443
 dns: {{disabled: true}}
 proxy: {{disabled: true}}
 """
-# The hosts cannot read their kernel's configuration, and the cluster has no CoreDNS.
+# The hosts cannot read their kernel's configuration, and the cluster has no CoreDNS. Beside other labs, a Job can
+# need more than the 15 s that kubeadm allows.
 KUBEADM = """#!/bin/sh
-missing=SystemVerification,NumCPU,CoreDNSUnsupportedPlugins,CoreDNSMigration
+missing=SystemVerification,NumCPU,CoreDNSUnsupportedPlugins,CoreDNSMigration,CreateJob
 case "$1 $2" in
   "init --config" | join* | "upgrade apply" | "upgrade node") set -- "$@" "--ignore-preflight-errors=$missing" ;;
 esac
