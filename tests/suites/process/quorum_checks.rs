@@ -160,7 +160,9 @@ impl Fragile {
         for _ in 0..50 {
             cluster.put(leader, "key", "value").await;
         }
-        cluster.wait_for_convergence().await;
+        let last = cluster.status(leader).await.raft_index;
+        let has_caught_up = async || ensure(cluster.status(2).await.raft_applied_index >= last, "the learner lags");
+        until(has_caught_up, || cluster.log(2)).await;
         cluster.kill(2);
         Fragile {
             cluster,
