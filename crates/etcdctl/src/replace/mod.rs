@@ -208,7 +208,7 @@ impl Replacement {
                     up if started.elapsed() < UNHEALTHY_TIMEOUT => *old = up,
                     _ => return Err(error.into()),
                 },
-                // Raft ignores a change that reaches the leader before it has applied the removal. Retrying is safe:
+                // An etcd leader ignores a change that arrives before it has applied the removal. Retrying is safe:
                 // a peer URL cannot be added twice.
                 Err(error) if is_transient(&error) && started.elapsed() < UNHEALTHY_TIMEOUT => {
                     let members = self.members().await?;
