@@ -3,7 +3,7 @@
 //! A command stays in this program's process group. So it keeps the terminal, and a signal to the group reaches both. To
 //! end only the command's part of the group, its processes are found by their ancestry, and orphans by their environment.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -68,8 +68,7 @@ impl Process {
         let (deadline, mut family) = (Instant::now() + grace, HashSet::from([self.pid]));
         // Counts the processes that got the signal, and those that may not get it.
         let mut send = |signal| {
-            update(&mut family, mark);
-            let results = family.iter().map(|pid| kill_process(*pid, signal));
+            let results = update(&mut family, mark).into_iter().map(|pid| kill_process(pid, signal));
             let (sent, failed): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
             (sent.len(), failed.contains(&Err(Errno::PERM)))
         };
@@ -85,31 +84,33 @@ impl Process {
     }
 }
 
-/// Adds the processes with `mark` and all descendants, and removes those that have exited.
-fn update(family: &mut HashSet<Pid>, mark: &str) {
+/// Adds the processes with `mark` and all descendants, and removes those that have exited. Returns them with parents
+/// first: a script whose child is signalled before it would go on to its next command.
+fn update(family: &mut HashSet<Pid>, mark: &str) -> Vec<Pid> {
     // Where /proc is empty, or has the numbers of another PID namespace, only the command itself is known.
     let is_ours = std::fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*std::process::id().to_string());
     let (true, Ok(entries)) = (is_ours, std::fs::read_dir("/proc")) else {
-        return;
+        return family.iter().copied().collect();
     };
-    let mut parents = Vec::new();
+    let mut parents = HashMap::new();
     for entry in entries.flatten() {
         let read = |name| std::fs::read(entry.path().join(name)).unwrap_or_default();
         let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
         let Some((pid, parent)) = pid.and_then(|pid| Some((pid, parent_if_alive(&read("stat"))?))) else {
             continue;
         };
-        parents.push((pid, parent));
+        parents.insert(pid, Pid::from_raw(parent));
         if read("environ").split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes()) {
             family.insert(pid);
         }
     }
-    let is_child =
-        |family: &HashSet<Pid>, (_, parent): &(Pid, i32)| Pid::from_raw(*parent).is_some_and(|it| family.contains(&it));
-    while let Some((child, _)) = parents.iter().find(|it| !family.contains(&it.0) && is_child(family, it)) {
-        family.insert(*child);
-    }
-    family.retain(|pid| parents.iter().any(|(alive, _)| alive == pid));
+    // The listing is not atomic, so a reused ID could close a cycle.
+    let lineage = |pid| std::iter::successors(Some(pid), |pid| *parents.get(pid)?).take(parents.len());
+    let mut alive: Vec<Pid> = parents.keys().copied().collect();
+    alive.retain(|pid| lineage(*pid).any(|it| family.contains(&it)));
+    alive.sort_by_cached_key(|pid| lineage(*pid).count());
+    *family = alive.iter().copied().collect();
+    alive
 }
 
 /// Takes the content of `/proc/PID/stat`, where the name before these fields can have any byte.
@@ -128,6 +129,26 @@ mod tests {
     fn a_process_lives_until_its_last_thread_has_exited() {
         let stat = |threads| format!("9 (a) b) Z 7 9 9 0 -1 4194304 90 0 0 0 0 0 0 0 20 0 {threads} 0 5512 0");
         assert_eq!([1, 2].map(|threads| parent_if_alive(stat(threads).as_bytes())), [None, Some(7)]);
+    }
+
+    #[test]
+    fn parents_are_signalled_before_their_children() {
+        use std::io::BufRead as _;
+
+        let script = r#"echo $$; if [ "$1" -lt 12 ]; then sh -c "$0" "$0" $(($1 + 1)); else read -r _; fi; exit 0"#;
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", script, script, "1"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut shell = command.spawn().unwrap();
+        let lines = std::io::BufReader::new(shell.stdout.take().unwrap()).lines();
+        let chain: Vec<_> = lines
+            .take(12)
+            .filter_map(|line| Pid::from_raw(line.unwrap().parse().unwrap()))
+            .collect();
+        assert_eq!(update(&mut HashSet::from([Pid::from_child(&shell)]), "UNSET="), chain);
+        shell.wait().unwrap();
     }
 
     #[test]
