@@ -357,7 +357,7 @@ stage_interop() {
   tests/suites/interop/etcdctl "$bin" "$go35"
 }
 
-stage encodings default test "non-canonical requests and fenced proposals in mixed clusters" "binaries go-tools etcd35 etcd36 etcd37" \
+stage encodings release test "non-canonical requests and fenced proposals in mixed clusters" "binaries go-tools etcd35 etcd36 etcd37" \
   "offline" ""
 stage_encodings() {
   local dir
@@ -373,7 +373,7 @@ stage_manual() {
 }
 
 # The samples show the doctor without findings, and it would report the load of other stages.
-stage guides default alone "the README, the other guides, and their sample output" "packages" "root mount netns ptrace" \
+stage guides release alone "the README, the other guides, and their sample output" "packages" "root mount netns ptrace" \
   "python3 ip jq curl openssl pgrep strace"
 stage_guides() {
   timeout 120 tests/suites/handbook/readme "$bin"
