@@ -165,6 +165,8 @@ resources:
   env:
     - {name: ETCDCTL_ENDPOINTS, value: {{ include "quorate.endpoints" $root | quote }}}
     - {name: ETCDCTL_COMMAND_TIMEOUT, value: 30s}
+    {{- /* This also limits the login, whose password hash is slow on a busy node. */}}
+    - {name: ETCDCTL_DIAL_TIMEOUT, value: 10s}
     {{- with $root.Facts.passwordSecret }}
     - name: PASSWORD
       valueFrom:
