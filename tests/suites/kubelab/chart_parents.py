@@ -87,7 +87,9 @@ def serve_cluster_ip(release):
 def put_from_pod(release, endpoints, variables=()):
     """A pod, so that short names resolve. Returns what etcdctl printed."""
     image = release.objects("pods")[f"{release.name}-0"]["spec"]["containers"][0]["image"]
-    container = {"name": "client", "image": image, "command": ["etcdctl", f"--endpoints={endpoints}", "put", "a", "b"], "env": variables}
+    # The lab's stand-in for kube-proxy runs kubectl for each connection, which can take seconds.
+    command = ["etcdctl", f"--endpoints={endpoints}", "--dial-timeout=1m", "--command-timeout=1m", "put", "a", "b"]
+    container = {"name": "client", "image": image, "command": command, "env": variables}
     specification = {"restartPolicy": "Never", "enableServiceLinks": False, "containers": [container]}
     release.host.run("kubectl create -f -", stdin=json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"}, "spec": specification}))
     until("the client's end", lambda: release.objects("pods")["client"]["status"]["phase"] in ("Succeeded", "Failed"))
