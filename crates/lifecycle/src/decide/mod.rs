@@ -18,7 +18,7 @@ use member::Member;
 use crate::files::Name;
 use crate::remedy::Remedy;
 use crate::succession::{Recovery, Rivals, Verdict};
-use crate::survey::{Claim, Response, Status};
+use crate::survey::{Claim, Response};
 
 pub use standing::Force;
 pub(crate) use standing::Standing;
@@ -142,9 +142,7 @@ impl Succession {
         };
         let Some(heard) = heard else { return survey(Some(own), None) };
         let mut running = heard.responses.iter().filter(|it| self.rivals.include(it));
-        // Of an old cluster that waits for its second voter, only a force can make one that serves.
-        let serves = |status: &Status| status.is_current || (status.lineage.is_some() && status.counts_as_serving());
-        if let Some(serving) = running.clone().find(|it| serves(&it.status)) {
+        if let Some(serving) = running.clone().find(|it| it.status.is_current) {
             return self.refuse(standing, serving);
         }
         if let Some(alone) = running.clone().find(|it| it.status.is_only_voter()) {

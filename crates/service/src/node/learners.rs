@@ -22,9 +22,8 @@ impl Membership {
     }
 
     /// Checks that every member accepts one more learner. Returns the lowest limit if all members reported theirs:
-    /// those members obey a limit that the entry carries.
+    /// those members obey a limit that the entry carries. This member must have caught up.
     pub(super) async fn check_learner_limits(&self, add: &MemberChange) -> Result<Option<usize>, Status> {
-        self.reads.read_index().await?;
         let LearnerLimit { local, assume_equal, .. } = self.learner_limit;
         let mut members = self.local.cluster.members();
         let learners = members.iter().filter(|member| member.is_learner).count();
