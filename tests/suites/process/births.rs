@@ -165,6 +165,12 @@ async fn restored_hosts_have_one_cluster_id_exactly_if_they_have_the_same_data()
 }
 
 /// Restores the first host's database in its place, with the old token, as a cluster of `urls`.
+/// As kubeadm's first member does. Only its data then names the others.
+fn list_only_itself(cluster: &mut Cluster) {
+    let listed = format!("--initial-cluster=m0={}", peer_url(cluster, 0));
+    cluster.add_flags(0, &[&listed]);
+}
+
 fn restore_first(cluster: &Cluster, urls: &[String]) {
     restore_at(cluster, 0, urls);
 }
@@ -192,6 +198,7 @@ async fn a_restore_on_one_host_does_not_start_beside_the_others() {
             DEFAULT_URL.to_owned()
         };
         restore_first(&cluster, &[url]);
+        list_only_itself(&mut cluster);
         (1..3).for_each(|index| cluster.restart(index));
         cluster.put(1, "key", "later").await;
         assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
@@ -216,6 +223,7 @@ async fn old_members_stop_for_a_host_that_was_restored_without_them() {
             _ => (0..listed).map(|index| peer_url(&cluster, index)).collect(),
         };
         restore_first(&cluster, &urls);
+        list_only_itself(&mut cluster);
         cluster.add_flags(0, flags);
         cluster.restart(0);
         cluster.put(0, "key", "restored").await;

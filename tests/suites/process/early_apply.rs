@@ -3,6 +3,7 @@
 use api::pb::etcdserverpb as pb;
 
 use crate::auto_join::{configured, wait_for_voters};
+use crate::client_failover::in_time;
 use testkit::cluster::PUT;
 use testkit::ports::free_port;
 use testkit::requests::gofail;
@@ -36,9 +37,7 @@ async fn a_follower_acknowledges_a_write_before_its_sync_and_commits_it_only_aft
     cluster.try_call::<pb::PutResponse>(slow, PUT, &put).await.unwrap();
     assert_eq!(cluster.get(slow, "key", true).await.as_deref(), Some("ahead of the WAL"));
     // A hash commits first.
-    let hash = cluster
-        .try_call::<pb::HashResponse>(slow, "/etcdserverpb.Maintenance/Hash", &())
-        .await;
+    let hash = in_time(cluster.try_call::<pb::HashResponse>(slow, "/etcdserverpb.Maintenance/Hash", &())).await;
     assert!(hash.as_ref().is_err_and(|error| error.contains("use another member")), "{hash:?}");
     let other = cluster.try_call::<pb::HashResponse>((slow + 1) % 3, "/etcdserverpb.Maintenance/Hash", &());
     other.await.unwrap();

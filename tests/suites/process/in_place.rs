@@ -465,8 +465,30 @@ async fn a_snapshot_from_other_addresses_does_not_start_beside_the_listed_hosts(
     hosts.stop([0]);
     hosts.cluster.put(1, "key", "live").await;
     fs::remove_dir_all(hosts.data(0)).unwrap();
-    hosts.run(0, &restore).unwrap();
+    let report = hosts.run(0, &restore).unwrap();
+    assert!(report.contains("etcdutl rejoin"), "{report}");
     assert!(!hosts.cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert_eq!(hosts.value(2).await, "live");
+}
+
+#[tokio::test]
+async fn a_snapshot_from_other_addresses_does_not_start_beside_hosts_that_only_the_old_data_names() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let restore = Hosts::start(elsewhere.path(), 1, &[]).await.save();
+    let mut hosts = Hosts::start(dir.path(), 3, &[]).await;
+    hosts.stop([0]);
+    hosts.cluster.put(1, "key", "live").await;
+    let own = format!("m0=http://127.0.0.1:{}", hosts.cluster.specs[0].peer_port);
+    hosts.cluster.add_flags(0, &[&format!("--initial-cluster={own}")]);
+    hosts
+        .run(0, &format!("echo ETCD_INITIAL_CLUSTER={own} >>etcd.conf; {restore}"))
+        .unwrap();
+    assert!(!hosts.cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert!(
+        hosts.cluster.log(0).contains("after recover --in-place: "),
+        "{}",
+        hosts.cluster.log(0)
+    );
     assert_eq!(hosts.value(2).await, "live");
 }
 

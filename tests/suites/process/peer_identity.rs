@@ -339,3 +339,45 @@ async fn one_of_two_members_ignores_its_removal_by_a_peer_that_lacks_its_writes(
     assert!(!cluster.log(1).contains("removed-by"), "{}", cluster.log(1));
     assert_eq!(cluster.get(1, "key", true).await.as_deref(), Some("acknowledged"));
 }
+
+/// As when its host has gone back to a snapshot of its disk. Unlike a force, that leaves it in the same birth.
+#[tokio::test]
+#[ignore = "long"]
+async fn one_of_two_members_ignores_its_removal_by_an_older_copy_of_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = unstarted(dir.path(), 2);
+    let data = [0, 1].map(|index| cluster.specs[index].data.clone());
+    let save = |index: usize, copy: &str| {
+        let paths = [&data[index], &data[index].with_extension(copy)];
+        assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
+    };
+    let start_on = |cluster: &mut Cluster, index: usize, copy: &str| {
+        std::fs::remove_dir_all(&data[index]).unwrap();
+        std::fs::rename(data[index].with_extension(copy), &data[index]).unwrap();
+        cluster.restart(index);
+    };
+    cluster.add_flags(0, &["--strict-reconfig-check=false"]);
+    (0..2).for_each(|index| cluster.restart(index));
+    cluster.put(1, "key", "old").await;
+    for index in 0..2 {
+        stop(&mut cluster, index);
+        save(index, "old");
+    }
+    (0..2).for_each(|index| cluster.restart(index));
+    cluster.get(1, "key", false).await;
+    let id = cluster.status(1).await.header.unwrap().member_id;
+    let _: pb::MemberRemoveResponse = cluster.call(0, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
+    cluster.kill(1);
+    stop(&mut cluster, 0);
+    save(0, "removed");
+
+    std::fs::write(&cluster.specs[1].log, "").unwrap();
+    (0..2).for_each(|index| start_on(&mut cluster, index, "old"));
+    cluster.put(1, "key", "acknowledged").await;
+    cluster.kill(0);
+    start_on(&mut cluster, 0, "removed");
+    wait_while_running(&mut cluster, 1, "a peer claims that this member was removed", 1).await;
+    let campaigns = cluster.log(1).matches(CAMPAIGN).count();
+    wait_while_running(&mut cluster, 1, CAMPAIGN, campaigns + 4).await;
+    assert!(!cluster.log(1).contains("removed-by"), "{}", cluster.log(1));
+}

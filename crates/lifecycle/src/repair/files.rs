@@ -377,6 +377,8 @@ mod tests {
         };
         assert_durable("mark", files.mark_replacing());
         assert_durable("unmark", files.unmark_replacing());
+        assert_durable("unverify", SideFile::at(&files.disk, files.unverified_path()).create());
+        assert_durable("verify", files.mark_verified());
         assert_durable("record", files.record(&found, Duration::ZERO));
         assert_durable("release", files.release());
         assert_durable("set aside", files.set_everything_aside(&found, Duration::ZERO));

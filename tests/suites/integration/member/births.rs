@@ -91,12 +91,14 @@ fn a_force_that_is_cut_off_anywhere_happens_whole_and_once_or_not_at_all() {
         assert_forced(&open(&retried, &config(3, 3, Force::Twice)).unwrap(), REVISION_BUMP);
         assert_forced(&open(&retried, &config(3, 4, Force::No)).unwrap(), REVISION_BUMP);
 
+        let has_predecessor = disk.exists("/data/member/predecessor".as_ref()).unwrap();
         let opened = open(&disk, &config(3, 3, Force::No)).unwrap();
         if opened.members_at_commit == 1 {
             assert_forced(&opened, REVISION_BUMP);
             whole += 1;
         } else {
             assert_eq!((opened.members_at_commit, opened.birth), (3, Some(Birth(1))), "call {call}");
+            assert!(!has_predecessor, "call {call}");
             not_at_all += 1;
         }
     }

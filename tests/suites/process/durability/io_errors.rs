@@ -31,11 +31,13 @@ fn begin_failing(spec: &MemberSpec, file: &str) {
     std::os::unix::fs::symlink(failing, path).unwrap();
 }
 
-fn assert_exits(mut member: Member, message: &str) {
+/// Returns the fatal line.
+fn assert_exits(mut member: Member, message: &str) -> String {
     let (status, log) = (member.wait_for_exit(WAIT_TIMEOUT), member.log_text());
     assert_eq!(status.code(), Some(1), "{log}");
     let fatal = log.lines().find(|line| line.contains(r#""level":"fatal""#));
     assert!(fatal.is_some_and(|line| line.contains(message)), "{log}");
+    fatal.unwrap().to_owned()
 }
 
 #[test]
@@ -71,7 +73,9 @@ fn needs_strace_a_failed_commit_or_disk_snapshot_is_fatal() {
         for _ in 0..12 {
             put(&member, 9);
         }
-        assert_exits(member, message);
+        // A later commit would be fatal too, but with another error.
+        let fatal = assert_exits(member, message);
+        assert!(fatal.to_lowercase().contains("input/output error"), "{fatal}");
     }
 }
 
