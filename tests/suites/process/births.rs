@@ -164,13 +164,13 @@ async fn restored_hosts_have_one_cluster_id_exactly_if_they_have_the_same_data()
     assert_ne!(restored(&blue, 1), id);
 }
 
-/// Restores the first host's database in its place, with the old token, as a cluster of `urls`.
 /// As kubeadm's first member does. Only its data then names the others.
 fn list_only_itself(cluster: &mut Cluster) {
     let listed = format!("--initial-cluster=m0={}", peer_url(cluster, 0));
     cluster.add_flags(0, &[&listed]);
 }
 
+/// Restores the first host's database in its place, with the old token, as a cluster of `urls`.
 fn restore_first(cluster: &Cluster, urls: &[String]) {
     restore_at(cluster, 0, urls);
 }
