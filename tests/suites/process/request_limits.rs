@@ -12,6 +12,7 @@ use world::Rng;
 use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, gofail};
+use testkit::wait::{ensure, until};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -223,30 +224,31 @@ async fn an_overloaded_member_accepts_lease_revocations() {
     call::<pb::LeaseGrantResponse>(&client, "/etcdserverpb.Lease/LeaseGrant", &grant)
         .await
         .expect("a lease");
-    for stall_ms in (2000..4500).step_by(250) {
-        gofail(&failpoints, "PUT", "/beforeWritebackBuf", &format!("1*sleep({stall_ms})"));
-        let mut puts = tokio::task::JoinSet::new();
-        for n in 0..6000 {
+    // The stall outlasts the test, so the backlog only grows.
+    gofail(&failpoints, "PUT", "/beforeWritebackBuf", r#"1*sleep("1h")"#);
+    let mut puts = tokio::task::JoinSet::new();
+    let is_rejected = async || {
+        // Only a put that arrives after the backlog has formed is rejected. Earlier ones time out.
+        for _ in 0..6000_usize.saturating_sub(puts.len()).max(1) {
             let client = client.clone();
-            puts.spawn(async move { call::<pb::PutResponse>(&client, PUT, &put(&format!("k{n}"), 1)).await });
+            puts.spawn(async move { call::<pb::PutResponse>(&client, PUT, &put("k", 1)).await });
         }
-        // Revokes the lease at the first rejection. On a slow host, that may take a longer stall.
-        let mut revoked = None;
-        while let Some(response) = puts.join_next().await {
-            let Err(error) = response.expect("the task does not panic") else {
-                continue;
-            };
-            assert_eq!(&*error.message, "etcdserver: too many requests");
-            if revoked.is_none() {
-                let revoke = pb::LeaseRevokeRequest { id: 7 };
-                revoked =
-                    Some(call::<pb::LeaseRevokeResponse>(&client, "/etcdserverpb.Lease/LeaseRevoke", &revoke).await);
-            }
-        }
-        if let Some(revoked) = revoked {
-            revoked.expect("the lease is revoked");
-            return;
-        }
-    }
-    panic!("the overloaded member rejected no put");
+        let mut errors = std::iter::from_fn(|| puts.try_join_next()).filter_map(|it| it.expect("no panic").err());
+        ensure(
+            errors.any(|error| &*error.message == "etcdserver: too many requests"),
+            "no put is rejected",
+        )
+    };
+    until(is_rejected, || member.log_text()).await;
+    let revoke = pb::LeaseRevokeRequest { id: 7 };
+    let revoked = call::<pb::LeaseRevokeResponse>(&client, "/etcdserverpb.Lease/LeaseRevoke", &revoke).await;
+    assert_eq!(&*revoked.expect_err("apply is stalled").message, "etcdserver: request timed out");
+
+    // The revocation is in the WAL, behind the puts.
+    member.kill();
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    call::<pb::LeaseGrantResponse>(&client, "/etcdserverpb.Lease/LeaseGrant", &grant)
+        .await
+        .expect("the lease's ID is free again");
 }
