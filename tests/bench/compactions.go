@@ -23,13 +23,8 @@ const (
 func compaction(r run) []figure {
 	t := newTraffic(r)
 	defer t.Close()
-	check(t.duration() > t.firstCompaction(), "the run would end before the first compaction, after %v", t.firstCompaction())
-	if !r.has("disk") {
-		// Members delete the loading's WAL segments within this time. With the mount option discard, each deletion stalls the
-		// disk that all three share.
-		time.Sleep(31 * time.Second)
-	}
 	defer t.logProgress()()
+	check(t.duration() > t.firstCompaction(), "the run would end before the first compaction, after %v", t.firstCompaction())
 	meter := t.startMeter()
 	t.run(func() {})
 	meter.stop()

@@ -20,6 +20,8 @@ const (
 	maxInFlight = 10_000
 	// Each is renewed throughout, as the lease of a lock or of a leader election would be.
 	keptLeases = 10
+	// Both servers delete old WAL segments this often.
+	purgeInterval = 30 * time.Second
 )
 
 // A traffic sends a workload through three imitated API servers, at its rate, whether or not the store keeps up.
@@ -101,6 +103,10 @@ func newTraffic(r run) *traffic {
 	t.age(client, t.period-t.firstCompaction())
 	t.createEvents(client)
 	progress("wrote the history")
+	if !r.has("disk") {
+		// With the mount option discard, deleting the loading's WAL segments stalls the disk that all members share.
+		time.Sleep(purgeInterval + time.Second)
+	}
 	t.applyLimits()
 	for n := range t.servers {
 		s := t.newAPIServer(t.memberOf(n))
