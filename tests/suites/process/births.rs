@@ -9,6 +9,7 @@ use api::pb::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::TestCa;
 use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST};
+use testkit::files::copy_tree;
 use testkit::member::{MemberSpec, etcd_binary};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
@@ -189,7 +190,7 @@ fn restore_at(cluster: &Cluster, index: usize, urls: &[String]) {
 #[tokio::test]
 #[ignore = "long"]
 async fn a_restore_on_one_host_does_not_start_beside_the_others() {
-    for is_told_its_url in [true, false] {
+    for (is_told_its_url, lists_others) in [(true, true), (true, false), (false, true), (false, false)] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = stopped(dir.path(), 3).await;
         let url = if is_told_its_url {
@@ -198,7 +199,9 @@ async fn a_restore_on_one_host_does_not_start_beside_the_others() {
             DEFAULT_URL.to_owned()
         };
         restore_first(&cluster, &[url]);
-        list_only_itself(&mut cluster);
+        if !lists_others {
+            list_only_itself(&mut cluster);
+        }
         (1..3).for_each(|index| cluster.restart(index));
         cluster.put(1, "key", "later").await;
         assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
@@ -215,7 +218,13 @@ async fn a_restore_on_one_host_does_not_start_beside_the_others() {
 #[tokio::test]
 #[ignore = "long"]
 async fn old_members_stop_for_a_host_that_was_restored_without_them() {
-    for (listed, flags) in [(0, &[][..]), (0, &[FORCE]), (1, &[FORCE]), (3, &[FORCE])] {
+    for (listed, flags, lists_others) in [
+        (0, &[][..], true),
+        (0, &[], false),
+        (0, &[FORCE], false),
+        (1, &[FORCE], false),
+        (3, &[FORCE], false),
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = stopped(dir.path(), 3).await;
         let urls = match listed {
@@ -223,7 +232,9 @@ async fn old_members_stop_for_a_host_that_was_restored_without_them() {
             _ => (0..listed).map(|index| peer_url(&cluster, index)).collect(),
         };
         restore_first(&cluster, &urls);
-        list_only_itself(&mut cluster);
+        if !lists_others {
+            list_only_itself(&mut cluster);
+        }
         cluster.add_flags(0, flags);
         cluster.restart(0);
         cluster.put(0, "key", "restored").await;
@@ -378,7 +389,7 @@ async fn a_refused_restore_that_is_listed_as_a_learner_becomes_a_voter_by_the_pr
     cluster.restart(0);
     cluster.put(0, "key", "later").await;
     let (data, image) = (cluster.specs[2].data.clone(), dir.path().join("image"));
-    assert!(Command::new("cp").arg("-a").args([&data, &image]).status().unwrap().success());
+    copy_tree(&data, &image);
     restore_at(&cluster, 2, &[DEFAULT_URL.to_owned()]);
     join_as_refused(&mut cluster, 2, 0).await;
     cluster.kill(2);
@@ -533,7 +544,7 @@ async fn a_copied_wal_is_accepted_after_a_crash_before_the_first_commit() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = stopped(dir.path(), 1).await;
     let (original, copy) = (cluster.specs[0].data.join("member/wal"), dir.path().join("wal"));
-    assert!(Command::new("cp").arg("-a").args([&original, &copy]).status().unwrap().success());
+    copy_tree(&original, &copy);
     cluster.add_flags(0, &[&format!("--wal-dir={}", copy.display()), "--backend-batch-interval=1h"]);
     cluster.restart(0);
     cluster.put(0, "key", "new").await;

@@ -7,6 +7,7 @@ use api::pb::etcdserverpb as pb;
 use etcdutl::{Restore, Until, restore};
 
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_spec};
+use testkit::files::copy_tree;
 use testkit::member::MemberSpec;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
@@ -26,15 +27,7 @@ async fn a_copy_of_a_running_member_becomes_its_own_cluster_with_the_flag_given_
     cluster.put(0, "key", "copied").await;
     cluster.members[0].take().unwrap().terminate();
     let copy = MemberSpec::new(dir.path()).with(&["--force-new-cluster", "--force-new-cluster"]);
-    let mut copying = std::process::Command::new("cp");
-    assert!(
-        copying
-            .arg("-a")
-            .args([&cluster.specs[0].data, &copy.data])
-            .status()
-            .unwrap()
-            .success()
-    );
+    copy_tree(&cluster.specs[0].data, &copy.data);
     cluster.restart(0);
     cluster.put(0, "key", "later").await;
     let alone = Cluster {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use etcdutl::restore;
 use testkit::cluster::Cluster;
+use testkit::files::copy_tree;
 use testkit::member::MemberSpec;
 use testkit::requests::http;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
@@ -125,14 +126,7 @@ async fn a_late_initial_member_joins_once_even_if_a_peer_has_missed_that() {
         cluster.put(0, "key", "value").await;
         let (data, lagging) = (cluster.specs[0].data.clone(), dir.path().join("lagging"));
         cluster.members[0].take().unwrap().terminate();
-        assert!(
-            std::process::Command::new("cp")
-                .arg("-a")
-                .args([&data, &lagging])
-                .status()
-                .unwrap()
-                .success()
-        );
+        copy_tree(&data, &lagging);
         cluster.restart(0);
         cluster.add_flags(2, &[EXISTING]);
         cluster.add_flags(2, &[auto_join]);

@@ -2,6 +2,8 @@
 //! `--force-new-cluster` while other members run. The log must explain the error, and the other members keep serving.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -9,6 +11,7 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb as pb;
 
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, PUT, configure, flags, named_spec};
+use testkit::files::copy_tree;
 use testkit::member::MemberSpec;
 use testkit::requests::is_healthy;
 use testkit::wait::{self, WAIT_TIMEOUT, ensure};
@@ -32,7 +35,7 @@ const MISTAKES: &[Mistake] = &[
         make: |cluster| {
             stop(cluster, &[0, 1]);
             fs::remove_dir_all(&cluster.specs[1].data).unwrap();
-            copy(&cluster.specs[0].data, &cluster.specs[1].data);
+            copy_tree(&cluster.specs[0].data, &cluster.specs[1].data);
             cluster.restart(0);
             wait_until_healthy(cluster, 0);
             cluster.restart(1);
@@ -159,7 +162,7 @@ async fn member_add_rejects_an_address_in_use() {
     let other = MemberSpec::new(&dir.path().join("other"));
     fs::create_dir(dir.path().join("other")).unwrap();
     let _other = other.start();
-    let taken = [spec.peer_port, spec.client_port, other.peer_port];
+    let taken = [spec.peer_port, spec.client_port, other.peer_port, foreign_etcd()];
     let cluster = Cluster {
         members: vec![Some(spec.spawn())],
         specs: vec![spec],
@@ -210,6 +213,20 @@ async fn force_new_cluster_causes_no_split_brain() {
     assert!(!matches!(third, Ok(Ok(_))), "a second cluster serves");
 }
 
+/// A peer port of another cluster that reports no birth, as etcd's does.
+fn foreign_etcd() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let head = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 1\r\nConnection: close\r\nContent-Length: 2";
+            let _ = write!(stream, "{head}\r\n\r\n[]");
+        }
+    });
+    port
+}
+
 fn stop(cluster: &mut Cluster, indexes: &[usize]) {
     for index in indexes {
         cluster.members[*index].take().expect("the member is running").terminate();
@@ -234,11 +251,6 @@ fn wait_until_healthy(cluster: &Cluster, index: usize) {
 
 async fn wait_until_logged(cluster: &Cluster, index: usize, text: &str) {
     wait::until(async || ensure(cluster.log(index).contains(text), text), || cluster.log(index)).await;
-}
-
-fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-r").args([from, to]).status();
-    assert!(copied.is_ok_and(|status| status.success()));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! What the peer port accepts from other clusters, removed members, applicants and earlier processes.
 
 use std::path::Path;
-use std::process::Command;
 
 use api::pb::etcdserverpb as pb;
 use api::pb::raftpb::{self, MessageType};
@@ -11,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::repair::{lone_member, stop};
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags, named_spec};
+use testkit::files::copy_tree;
 use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
@@ -303,6 +303,15 @@ async fn wait_while_running(cluster: &mut Cluster, index: usize, text: &str, tim
     until(is_logged, String::new).await;
 }
 
+async fn second_ignores_its_removal(cluster: &mut Cluster) {
+    wait_while_running(cluster, 1, "a peer claims that this member was removed", 1).await;
+    // The member compares the hashes within a second of losing its leader.
+    let campaigns = cluster.log(1).matches(CAMPAIGN).count();
+    wait_while_running(cluster, 1, CAMPAIGN, campaigns + 4).await;
+    assert!(!cluster.log(1).contains("removed-by"), "{}", cluster.log(1));
+    assert_eq!(cluster.get(1, "key", true).await.as_deref(), Some("acknowledged"));
+}
+
 #[tokio::test]
 #[ignore = "long"]
 async fn one_of_two_members_ignores_its_removal_by_a_peer_that_lacks_its_writes() {
@@ -312,7 +321,7 @@ async fn one_of_two_members_ignores_its_removal_by_a_peer_that_lacks_its_writes(
     cluster.put(0, "key", "old").await;
     stop(&mut cluster, 0);
     let (data, old) = (cluster.specs[0].data.clone(), dir.path().join("old"));
-    assert!(Command::new("cp").arg("-a").args([&data, &old]).status().unwrap().success());
+    copy_tree(&data, &old);
     cluster.restart(0);
     cluster.put(1, "key", "acknowledged").await;
 
@@ -332,12 +341,7 @@ async fn one_of_two_members_ignores_its_removal_by_a_peer_that_lacks_its_writes(
     std::fs::remove_file(data.join("member/predecessor")).unwrap();
     cluster.thaw(1);
     cluster.restart(0);
-    wait_while_running(&mut cluster, 1, "a peer claims that this member was removed", 1).await;
-    // The member compares the hashes within a second of losing its leader.
-    let campaigns = cluster.log(1).matches(CAMPAIGN).count();
-    wait_while_running(&mut cluster, 1, CAMPAIGN, campaigns + 4).await;
-    assert!(!cluster.log(1).contains("removed-by"), "{}", cluster.log(1));
-    assert_eq!(cluster.get(1, "key", true).await.as_deref(), Some("acknowledged"));
+    second_ignores_its_removal(&mut cluster).await;
 }
 
 /// As when its host has gone back to a snapshot of its disk. Unlike a force, that leaves it in the same birth.
@@ -347,10 +351,7 @@ async fn one_of_two_members_ignores_its_removal_by_an_older_copy_of_its_cluster(
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = unstarted(dir.path(), 2);
     let data = [0, 1].map(|index| cluster.specs[index].data.clone());
-    let save = |index: usize, copy: &str| {
-        let paths = [&data[index], &data[index].with_extension(copy)];
-        assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
-    };
+    let save = |index: usize, copy: &str| copy_tree(&data[index], &data[index].with_extension(copy));
     let start_on = |cluster: &mut Cluster, index: usize, copy: &str| {
         std::fs::remove_dir_all(&data[index]).unwrap();
         std::fs::rename(data[index].with_extension(copy), &data[index]).unwrap();
@@ -376,8 +377,5 @@ async fn one_of_two_members_ignores_its_removal_by_an_older_copy_of_its_cluster(
     cluster.put(1, "key", "acknowledged").await;
     cluster.kill(0);
     start_on(&mut cluster, 0, "removed");
-    wait_while_running(&mut cluster, 1, "a peer claims that this member was removed", 1).await;
-    let campaigns = cluster.log(1).matches(CAMPAIGN).count();
-    wait_while_running(&mut cluster, 1, CAMPAIGN, campaigns + 4).await;
-    assert!(!cluster.log(1).contains("removed-by"), "{}", cluster.log(1));
+    second_ignores_its_removal(&mut cluster).await;
 }

@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod delay;
 pub mod dns;
+pub mod files;
 pub mod member;
 pub mod network;
 pub mod ports;

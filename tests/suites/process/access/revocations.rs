@@ -10,6 +10,7 @@ use super::{BOB, BOB_AS_WRITER, Callers, DENIED, INVALID_TOKEN, KEY, receive, st
 use crate::disk::with_failpoints;
 use crate::requests::{put, send};
 use testkit::cluster::{Cluster, PUT};
+use testkit::files::copy_tree;
 use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::requests::{gofail, http};
@@ -134,11 +135,7 @@ async fn a_read_rejects_a_jwt_from_an_auth_revision_that_is_not_applied() {
     let [first, second] = dirs.each_ref().map(|dir| MemberSpec::new(dir.path()).with(&[&flag]));
     // A token is valid only in its own cluster.
     assert!(first.start().terminate().success());
-    let copied = std::process::Command::new("cp")
-        .arg("-aT")
-        .args([&first.data, &second.data])
-        .status();
-    assert!(copied.unwrap().success());
+    copy_tree(&first.data, &second.data);
     let ((_leader, ahead), (follower, behind)) = (start(first).await, start(second).await);
     for callers in [&ahead, &behind] {
         callers.root.succeed("Auth/UserGrantRole", BOB_AS_WRITER).await;

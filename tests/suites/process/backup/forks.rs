@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::client_failover::client_of;
+use testkit::files::copy_tree;
 
 fn listed_histories(refusal: &str) -> Vec<&str> {
     refusal
@@ -36,17 +37,6 @@ fn follow(refusal: &str, history: &str) {
     let (arguments, moves) = line.split_once(" && ").unwrap();
     assert_eq!(etcdutl::main(&arguments.split(' ').map(Into::into).collect::<Vec<_>>()), 0);
     assert!(std::process::Command::new("sh").args(["-c", moves]).status().unwrap().success());
-}
-
-fn copy(from: &Path, to: &Path) {
-    assert!(
-        std::process::Command::new("cp")
-            .arg("-a")
-            .args([from, to])
-            .status()
-            .unwrap()
-            .success()
-    );
 }
 
 #[tokio::test]
@@ -119,7 +109,7 @@ async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_historie
     };
     let refusal = || dry_run(&fixture.url, &early);
     write().await;
-    copy(data, &early);
+    copy_tree(data, &early);
     assert!(refusal().contains("nothing is lost"));
     let last = write().await;
     assert!(refusal().contains("--from-backup=file:"), "{}", refusal());
@@ -162,7 +152,7 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
     client_of(&[&member]).member_add(&learner).await.unwrap();
     back_up(&member).await;
     assert!(member.terminate().success());
-    copy(&fixture.spec.data, &early);
+    copy_tree(&fixture.spec.data, &early);
     let member = write(&fixture.spec, 20).await;
     // Entries without a revision keep the revisions alone from telling the histories apart.
     for _ in 0..10 {
@@ -198,7 +188,7 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
         etcdutl::log_nowhere,
     )
     .unwrap();
-    copy(&early, &forced);
+    copy_tree(&early, &forced);
     for dir in [&restored, &recreated, &forced] {
         fixture.spec.data = dir.clone();
         fixture
@@ -328,7 +318,7 @@ async fn a_directory_bridges_a_corrupt_segment_of_the_backup() {
     let history = fixture.histories().remove(0);
     back_up(&member).await;
     assert!(member.terminate().success());
-    copy(&fixture.spec.data, &early);
+    copy_tree(&fixture.spec.data, &early);
     let member = fixture.spec.start();
     let last = back_up(&member).await;
     assert!(member.terminate().success());
@@ -346,7 +336,7 @@ async fn a_directory_bridges_a_corrupt_segment_of_the_backup() {
             fs::write(dir.join(&history.snapshots[0].file), "corrupt").unwrap();
         }
         let data = fixture.dir.path().join(name);
-        copy(&early, &data);
+        copy_tree(&early, &data);
         fs::remove_dir_all(data.join(lost)).unwrap();
         follow(&dry_run(&fixture.url, &data), "");
         assert_eq!(hashkv(&disk(), &data.join("member/snap/db"), 0).unwrap().revision, last, "{name}");
