@@ -102,6 +102,24 @@ fn headings_that_messages_quote_exist() {
 }
 
 #[test]
+fn every_procedure_fits_on_one_screen() {
+    const SCREEN_LINES: usize = 50;
+    for page in pages() {
+        // A single `#` can begin a comment in a command.
+        for section in read(&page).split("\n##") {
+            let lines = Vec::from_iter(section.trim_end().lines());
+            let has_steps = lines.iter().any(|line| line.trim_start_matches('*').starts_with("1. "));
+            assert!(
+                !has_steps || lines.len() <= SCREEN_LINES,
+                "{}: {} is too long",
+                page.display(),
+                lines[0]
+            );
+        }
+    }
+}
+
+#[test]
 fn every_alert_links_to_its_runbook() {
     let rules = read("monitoring/rules.yml");
     let runbooks = read("docs/runbooks.md");
