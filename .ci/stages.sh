@@ -284,11 +284,9 @@ stage_mixed37() {
 
 stage shadow release test "faults of a shadow beside etcd 3.5, 3.6 and 3.7" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
 stage_shadow() {
-  local reference pid pids=()
-  for reference in "$go35" "$go36" "$go37"; do
-    timeout 1200 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
-  done
-  for pid in "${pids[@]}"; do wait "$pid"; done
+  local reference
+  # No request may fail, and etcd's time out if three of its clusters share two cores.
+  for reference in "$go35" "$go36" "$go37"; do timeout 450 "$tool/shadow" -ours "$bin" -etcd "$reference"; done
 }
 
 stage hosts release test "signals, locks, networks, forms of a host and seccomp filters, compared with etcd" "binaries etcd37" \
