@@ -118,6 +118,7 @@ async fn resume_old_members(cluster: &mut Cluster) {
         cluster.restart(index);
         let advice = logged(&await_verdict(cluster, index).await, "advice");
         shell(advice.as_str().unwrap().split('`').nth(1).unwrap());
+        assert!(advice.as_str().unwrap().contains("restart all clients"), "{advice}");
     }
 }
 

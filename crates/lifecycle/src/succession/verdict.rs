@@ -156,7 +156,8 @@ impl Verdict {
              member, and run the etcdutl rejoin command if the recovery has printed one; or move its data and WAL \
              directories aside, and add it again (etcdctl member add). Only if the recovery was a mistake: save a \
              snapshot of the recovered cluster, and stop all its members. This member returns once the recovered one \
-             runs on its original data again, or when you run `{lift}`"
+             runs on its original data again, or when you run `{lift}`. Then restart all clients, because the revision \
+             has gone back"
         )
     }
 }
