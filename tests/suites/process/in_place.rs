@@ -549,6 +549,24 @@ async fn settings_that_are_incomplete_or_still_force_are_refused() {
     assert!(refusal.contains("the data is that of m0"), "{refusal}");
 }
 
+/// etcd needs the `initial-` settings only for its first start, so operators remove them.
+#[tokio::test]
+async fn an_empty_host_is_not_restored_at_the_default_peer_url() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut hosts = Hosts::start(dir.path(), 2, &[]).await;
+    let restore = hosts.save();
+    fs::remove_dir_all(hosts.data(0)).unwrap();
+    hosts.stop([1]);
+    hosts.run(0, "sed -i /^ETCD_INITIAL_/d etcd.conf").unwrap();
+    let refusal = hosts.run(0, &restore).unwrap_err();
+    assert!(refusal.contains("ETCD_INITIAL_ADVERTISE_PEER_URLS"), "{refusal}");
+    let url = format!("http://127.0.0.1:{}", hosts.cluster.specs[0].peer_port);
+    hosts
+        .run(0, &format!("echo ETCD_INITIAL_ADVERTISE_PEER_URLS={url} >>etcd.conf"))
+        .unwrap();
+    assert!(printed(&hosts.run(0, &restore).unwrap(), "rejoin").contains(&url));
+}
+
 #[tokio::test]
 async fn no_member_starts_on_half_exchanged_files() {
     let dir = tempfile::tempdir().unwrap();

@@ -71,6 +71,7 @@ pub(crate) fn recover(
     let (settings, config) = (host.settings, &host.settings.member);
     let (records, found) = (host.sets.records()?, host.assess());
     settings.check_unforced()?;
+    settings.check_located()?;
     let warning = found
         .as_ref()
         .map_or(Ok(String::new()), |found| check_identity(config, &found.overview))?;

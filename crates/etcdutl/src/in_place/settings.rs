@@ -72,6 +72,8 @@ pub(super) struct Settings {
     pub server: config::Config,
     /// Only its name, its peer URLs and its directories are set.
     pub member: lifecycle::Config,
+    /// Those peer URLs are only the default, and the member listens elsewhere.
+    lacks_address: bool,
 }
 
 impl Settings {
@@ -102,6 +104,8 @@ impl Settings {
         };
         Ok(Settings {
             sources: sources.clone(),
+            lacks_address: !server.is_set("initial-advertise-peer-urls")
+                && server.listen_peer_urls != server.initial_advertise_peer_urls,
             server,
             member,
         })
@@ -124,6 +128,17 @@ impl Settings {
         let mut known = [registered, invited, listed].into_iter().flatten().filter(|urls| !urls.is_empty());
         if let Some(urls) = known.find(is_here) {
             self.member.peer_urls = urls;
+            self.lacks_address = false;
+        }
+    }
+
+    /// No other member could reach a recovered one at the default peer URL.
+    pub(super) fn check_located(&self) -> Result<(), Failure> {
+        match self.lacks_address {
+            true => Err(Failure::new("neither the member's settings nor its data have its peer URL").advise(
+                "Add it as ETCD_INITIAL_ADVERTISE_PEER_URLS or initial-advertise-peer-urls, and repeat this command",
+            )),
+            false => Ok(()),
         }
     }
 
