@@ -322,7 +322,10 @@ async function views() {
   await page.keyboard.press("2");
   await sees("leader transfer");
   assert.equal(await page.locator("canvas").count(), 11);
+  // The legend shows only the latest interval.
+  const reads = setInterval(() => void cluster.get("key"), 200);
   await page.locator(".card", { hasText: "Read latency" }).locator(".u-legend").getByText(/ ms$/).first().waitFor();
+  clearInterval(reads);
   await screenshot("latency");
   await zoom();
   await page.keyboard.press("3");
