@@ -33,7 +33,8 @@ func main() {
 		{"range stream of sizes", sizes}, {"maintenance", maintenance},
 	}
 	for _, s := range scenarios {
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		// One scenario waits for over a thousand syncs in turn, on a disk that other stages use.
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 		s.run(ctx, client)
 		cancel()
 		fmt.Println("ok", s.name)
