@@ -69,8 +69,12 @@ impl Namespace {
     /// Adds the prefix to the keys of an encoded request.
     ///
     /// # Errors
-    /// The request is malformed, puts the quota settings key, or has an empty key, which the prefix would make valid.
+    /// The request is malformed, puts the quota settings key, asks for the backup, or has an empty key, which the
+    /// prefix would make valid.
     pub(crate) fn prefix_request(&self, method: Method, message: &Bytes) -> Result<Bytes, NamespaceError> {
+        if method == Method::BackupStatus {
+            return Err(NamespaceError::Backup);
+        }
         let Some(mut operation) = decode_operation(method, message)? else {
             return Ok(self.prefix_names(method, message.clone())?);
         };
@@ -211,6 +215,8 @@ pub(crate) enum NamespaceError {
         "prefix quotas would have no effect under this proxy's --namespace; set them at a member, with full prefixes"
     )]
     Quotas,
+    #[error("the backup has other keys than this proxy's --namespace shows; connect to a member, and give full keys")]
+    Backup,
     #[error("grpc: error unmarshalling request: {0}")]
     Decode(#[from] DecodeError),
 }

@@ -132,7 +132,9 @@ pub(crate) fn malformed(error: DecodeError) -> Status {
 pub(crate) fn namespace_status(error: NamespaceError) -> Status {
     match error {
         NamespaceError::EmptyKey => to_grpc_status(api::Error::EmptyKey.into()),
-        NamespaceError::Quotas => to_grpc_status(api::Status::new(api::Code::FailedPrecondition, error.to_string())),
+        NamespaceError::Quotas | NamespaceError::Backup => {
+            to_grpc_status(api::Status::new(api::Code::FailedPrecondition, error.to_string()))
+        }
         NamespaceError::Decode(error) => malformed(error),
     }
 }

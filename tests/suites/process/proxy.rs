@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::auth::{call_json, enable_auth, error_message, login};
 use crate::tls;
-use testkit::member::{Member, MemberSpec};
+use testkit::member::{Member, MemberSpec, backup_target, etcd_binary};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, http};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
@@ -267,6 +267,38 @@ async fn the_proxy_caches_reads_and_coalesces_watches() {
     assert!(metric(&proxy.endpoint, "/metrics", "etcd_server_has_leader").is_some());
     let profile = http(&proxy.endpoint, "GET /debug/pprof/heap?debug=1 HTTP/1.1").expect("a response");
     assert!(profile.contains("heap profile"), "{profile}");
+}
+
+#[tokio::test]
+async fn an_undo_in_a_namespace_takes_no_key_from_outside_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = backup_target(&dir.path().join("backups"));
+    let member = MemberSpec::new(dir.path()).with(&[&format!("--backup-to={url}")]).start();
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &["--namespace=ns/"]).start();
+    let etcdctl = |server: &Member, words: &str| {
+        let mut command = std::process::Command::new(etcd_binary().with_file_name("etcdctl"));
+        let output = command.arg("--endpoints").arg(&server.endpoint).args(words.split(' ')).output();
+        let output = output.expect("etcdctl runs");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    };
+    until(async || etcdctl(&member, "backup now"), || member.log_text()).await;
+    for words in [
+        "put k outside",
+        "put ns/k first",
+        "put ns/k second",
+        "put other x",
+        "compact 5",
+        "backup now",
+    ] {
+        etcdctl(&member, words).expect(words);
+    }
+    for backup in [String::new(), format!(" --backup={url}")] {
+        let refusal = etcdctl(&proxy, &format!("undo k --to=3{backup}")).expect_err("no plan");
+        assert!(refusal.contains("connect to a member, and give full keys"), "{refusal}");
+    }
+    let plan = etcdctl(&member, "undo ns/k --to=3").expect("a plan");
+    assert!(plan.contains("+ first"), "{plan}");
 }
 
 #[tokio::test]
