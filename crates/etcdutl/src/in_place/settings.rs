@@ -120,7 +120,8 @@ impl Settings {
         let invitation = config.ticket_file(disk).invitation().ok().flatten();
         let invited = invitation.map(|it| server.own_peer_urls(&it.peer_urls));
         let listed = InitialCluster::parse(&server.initial_cluster).unwrap_or_default();
-        let listed = listed.members().get(&config.name);
+        // The default list only repeats the default URL.
+        let listed = listed.members().get(&config.name).filter(|_| server.is_set("initial-cluster"));
         let listed = listed.map(|urls| urls.iter().map(ToString::to_string).collect());
         let is_here = |urls: &Vec<String>| {
             !server.is_set("initial-advertise-peer-urls") || !server.own_peer_urls(urls).is_empty()
