@@ -373,7 +373,8 @@ mod tests {
         fn timeouts_round_trip(nanos in 0u64..u64::MAX) {
             let timeout = Duration::from_nanos(nanos);
             let parsed = parse_timeout(format_timeout(timeout).as_bytes()).unwrap();
-            prop_assert!(parsed >= timeout && parsed.as_nanos() <= timeout.as_nanos() + timeout.as_nanos() / 1_000_000 + 1);
+            // A step to the next unit can leave only five digits.
+            prop_assert!(parsed >= timeout && parsed - timeout <= timeout / 99_999);
         }
 
         #[test]
