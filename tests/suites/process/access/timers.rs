@@ -80,6 +80,8 @@ async fn every_method_completes_at_every_role_without_a_tick() {
     }
     let caller = caller_at(&cluster, leader, &anonymous).await;
     caller.succeed("Cluster/MemberPromote", &format!(r#"{{"ID":"{learner}"}}"#)).await;
+    // Raft lets no member campaign before it has applied that change.
+    cluster.get(follower, "key", false).await;
     caller
         .succeed("Maintenance/MoveLeader", &format!(r#"{{"targetID":"{successor}"}}"#))
         .await;
