@@ -119,9 +119,13 @@ impl Settings {
         let registered = registered.filter(|it| it.name == config.name).map(|it| it.peer_urls);
         let invitation = config.ticket_file(disk).invitation().ok().flatten();
         let invited = invitation.map(|it| server.own_peer_urls(&it.peer_urls));
-        let listed = InitialCluster::parse(&server.initial_cluster).unwrap_or_default();
         // The default list only repeats the default URL.
-        let listed = listed.members().get(&config.name).filter(|_| server.is_set("initial-cluster"));
+        let listed = if server.is_set("initial-cluster") {
+            InitialCluster::parse(&server.initial_cluster).unwrap_or_default()
+        } else {
+            InitialCluster::default()
+        };
+        let listed = listed.members().get(&config.name);
         let listed = listed.map(|urls| urls.iter().map(ToString::to_string).collect());
         let is_here = |urls: &Vec<String>| {
             !server.is_set("initial-advertise-peer-urls") || !server.own_peer_urls(urls).is_empty()
