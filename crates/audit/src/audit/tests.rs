@@ -336,8 +336,6 @@ fn one_batch_fills_several_files_with_complete_lines() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
     #[test]
     fn any_key_is_recoverable_from_one_printable_line(
         key in prop_oneof![

@@ -146,7 +146,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
+        #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
         fn a_table_equals_a_sorted_set(commits in prop::collection::vec((0..3000_u32, 0..9000_u32, 1..4_usize), 1..8)) {

@@ -264,7 +264,7 @@ fn a_warning_quota_and_unreadable_settings_reject_nothing() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn meters_equal_a_scan(
