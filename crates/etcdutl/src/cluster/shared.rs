@@ -76,7 +76,7 @@ fn check(name: &str, value: &str, own: &str) -> Result<(), String> {
         };
     };
     if ["ETCD_ZONE", "ETCD_WAL_DIR", "ETCD_FORCE_NEW_CLUSTER"].contains(&name) || own.contains(&format!("\n{name}=")) {
-        return Err(format!("{name} belongs into a host's own etcd.conf"));
+        return Err(format!("{name} belongs in a host's own etcd.conf"));
     }
     match value {
         "" => Ok(()),
