@@ -32,6 +32,9 @@ pub const STARTING_MARK: &str = "starting=true";
 pub const STATE_HEADER: &str = "quorate-state";
 /// In the error of a follower that cannot forward a request with the caller's credentials.
 pub const ASK_THE_LEADER: &str = "send the request to the leader";
+/// How a proxy refuses `BackupStatus`. Its clients must not read a backup from elsewhere either.
+pub const BACKUP_IN_NAMESPACE: &str =
+    "the backup has other keys than this proxy's --namespace shows; connect to a member, and give full keys";
 
 /// Separates the error from the advice when a member tells the others why it failed to start.
 pub const NEXT_STEP: &str = " Next step: ";

@@ -215,7 +215,7 @@ pub(crate) enum NamespaceError {
         "prefix quotas would have no effect under this proxy's --namespace; set them at a member, with full prefixes"
     )]
     Quotas,
-    #[error("the backup has other keys than this proxy's --namespace shows; connect to a member, and give full keys")]
+    #[error("{}", api::BACKUP_IN_NAMESPACE)]
     Backup,
     #[error("grpc: error unmarshalling request: {0}")]
     Decode(#[from] DecodeError),

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::auth::{call_json, enable_auth, error_message, login};
 use crate::tls;
-use testkit::member::{Member, MemberSpec, backup_target, etcd_binary};
+use testkit::member::{Member, MemberSpec, backup_target};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, http};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
@@ -275,12 +275,9 @@ async fn an_undo_in_a_namespace_takes_no_key_from_outside_it() {
     let url = backup_target(&dir.path().join("backups"));
     let member = MemberSpec::new(dir.path()).with(&[&format!("--backup-to={url}")]).start();
     let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &["--namespace=ns/"]).start();
-    let etcdctl = |server: &Member, words: &str| {
-        let mut command = std::process::Command::new(etcd_binary().with_file_name("etcdctl"));
-        let output = command.arg("--endpoints").arg(&server.endpoint).args(words.split(' ')).output();
-        let output = output.expect("etcdctl runs");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(text) } else { Err(text) }
+    let etcdctl = |server: &Member, words: &str| match crate::etcdctl::run(server, &Vec::from_iter(words.split(' '))) {
+        (Some(0), text) => Ok(text),
+        (_, text) => Err(text),
     };
     until(async || etcdctl(&member, "backup now"), || member.log_text()).await;
     for words in [

@@ -134,11 +134,8 @@ impl Source {
         let status = wait(client.backup_status(&BackupStatusRequest {}));
         let current = status.as_ref().map_or("", |status| &status.history);
         let open = |url: &str| Archive::open(access.target(url)?, Some((header.cluster_id, current)), log);
-        let archive = if let Err(error) = &status
-            && error.code == Code::FailedPrecondition
-        {
-            // A proxy with a namespace says so: in any backup, these keys would name other data.
-            Err(error.message.to_string())
+        let archive = if status.as_ref().is_err_and(|error| error.message == api::BACKUP_IN_NAMESPACE) {
+            Err(api::BACKUP_IN_NAMESPACE.to_owned())
         } else if access.flags.given("backup") {
             let archive = open(access.flags.text("backup")).map_err(unreadable)?;
             // A cluster that is founded again, or restored by etcd's tool, keeps its ID.

@@ -42,7 +42,7 @@ fn begin(member: &Member, arguments: &[&str]) -> Child {
 }
 
 /// Runs `etcdctl`. Returns its exit status and stdout, or stderr if stdout is empty.
-fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {
+pub(crate) fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {
     let output = begin(member, arguments).wait_with_output().unwrap();
     (
         output.status.code(),
