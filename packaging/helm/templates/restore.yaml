@@ -58,6 +58,7 @@ spec:
             - --data-dir=/source/data
             - --output-dir=/var/lib/etcd/data
             - --name={{ $first }}
+            - --peer-urls={{ $url }}
             {{- include "quorate.arguments" $recover.flags | trim | nindent 12 }}
             {{- else }}
             - snapshot

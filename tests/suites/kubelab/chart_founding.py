@@ -42,7 +42,7 @@ def founding(lab, cache, _):
     lose_all_volumes(store)
     say("a reinstallation keeps the data and the record, and members without volumes wait")
 
-    store.follow("Begin again with an empty cluster")
+    store.follow("Begin again with an empty cluster", claims=" ".join(store.claims()))
     assert store.voters(3) != ids and store.etcdctl("get kept") == "" and store.await_record() != record
     say("the manual's command begins again, and that founding is recorded too")
 

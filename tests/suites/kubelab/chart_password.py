@@ -69,7 +69,8 @@ def password(lab, cache, references):
     ids = store.voters(3)
     assert "invalid auth token" in until("a response", lambda: post(0, "kv/put", token, key="YQ=="))["message"]
     first.run("kubectl delete pvc --all --wait=false; kubectl delete pod store-{0..2}")
-    store.follow("Begin again with an empty cluster")
+    until("new claims", lambda: len(store.pods()) == len(store.claims()) == 3)
+    store.follow("Begin again with an empty cluster", claims=" ".join(store.claims()))
     for ordinal in range(3):
         assert until("a response", lambda n=ordinal: post(n, "kv/put", key="YQ=="))["message"] == "etcdserver: user name is empty"
     assert not set(ids.values()) & set(store.voters(3).values())

@@ -78,6 +78,12 @@ With --data-dir, it writes a new directory instead, and prints the steps that pu
                     "The member to recover as; empty means the one that the WAL names",
                 ),
                 Flag::new(
+                    "peer-urls",
+                    Kind::List,
+                    "",
+                    "With --name: the member's peer URLs; the cluster then need not list it",
+                ),
+                Flag::new(
                     "backup",
                     Kind::Text,
                     "",
@@ -152,7 +158,7 @@ etcdutl recover --in-place prints this command. It reads the member's settings a
 
 /// The flags that apply to only some of the three uses of `recover`.
 const ONLY_IN_PLACE: [&str; 6] = ["from-snapshot", "skip-hash-check", "to-revision", "to-time", "to-index", "in-place"];
-const ONLY_WITH_DATA_DIR: [&str; 5] = ["data-dir", "wal-dir", "name", "dry-run", "output-dir"];
+const ONLY_WITH_DATA_DIR: [&str; 6] = ["data-dir", "wal-dir", "name", "peer-urls", "dry-run", "output-dir"];
 const OF_DIRECTORIES: [&str; 4] = ["compare", "compare-wal-dir", "backup", "ignore-backup"];
 
 fn reject(flags: &Values, names: &[&str], reason: &str) -> Result<(), Failure> {
@@ -242,6 +248,7 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         wal_dir: path(flags.text("wal-dir")),
         compare_wal_dirs: flags.list("compare-wal-dir").iter().map(PathBuf::from).collect(),
         name: Some(flags.text("name").to_owned()).filter(|name| !name.is_empty()),
+        peer_urls: flags.list("peer-urls").to_vec(),
         is_dry_run: flags.flag("dry-run"),
         backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
         ignores_backup: flags.flag("ignore-backup"),
@@ -270,6 +277,9 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
             .advise("To recover this host's member in its own directories, give --in-place instead"));
     }
     reject(flags, &[&ONLY_IN_PLACE[..5], &["env-file"]].concat(), "needs --in-place")?;
+    if options.name.is_none() {
+        reject(flags, &["peer-urls"], "needs --name")?;
+    }
     if let Some(extra) = arguments.first() {
         let text = format!("unexpected argument {extra:?}: give further data directories with --compare");
         return Err(Failure::arguments(text));

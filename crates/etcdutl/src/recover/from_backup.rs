@@ -236,7 +236,9 @@ fn recovered_member(first: &Assessment, state: &member::State, options: &Recover
         (None, Some(former)) => member.id == former.id || member.peer_urls == former.peer_urls,
         (None, None) => true,
     };
-    let mut known = state.members.values().chain(first.overview.members.members.values()).chain(former);
+    let described = options.described(state);
+    let listed = state.members.values().chain(first.overview.members.members.values());
+    let mut known = described.iter().chain(listed).chain(former);
     options.configured(state).or_else(|| known.find(is_meant)).cloned().ok_or_else(|| {
         let names: Vec<String> = state.members.values().map(super::display_name).collect();
         Failure::new(format!("--name must be one of the backup's members: {}", names.join(", ")))

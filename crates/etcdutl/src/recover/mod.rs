@@ -71,6 +71,8 @@ pub struct RecoverOptions {
     /// One for each of `Recover::compare`, or none.
     pub compare_wal_dirs: Vec<PathBuf>,
     pub name: Option<String>,
+    /// With these, `name` need not be a member.
+    pub peer_urls: Vec<String>,
     pub is_dry_run: bool,
     /// The URL of the cluster's backup; `None`: the one that the data directories name.
     pub backup: Option<String>,
@@ -96,6 +98,18 @@ impl InPlace {
 }
 
 impl RecoverOptions {
+    /// The member that the flags describe in full. The cluster lacks it, or its name, while it is being replaced.
+    fn described(&self, state: &State) -> Option<Member> {
+        let name = self.name.clone().filter(|_| !self.peer_urls.is_empty())?;
+        let listed = state.members.values().find(|it| it.peer_urls == self.peer_urls || it.name == name);
+        Some(Member {
+            id: listed.map_or(0, |it| it.id),
+            name,
+            peer_urls: self.peer_urls.clone(),
+            ..Member::default()
+        })
+    }
+
     /// The member that the settings describe.
     fn configured<'s>(&self, state: &'s State) -> Option<&'s Member> {
         let (in_place, members) = (self.in_place.as_ref()?, state.members.values());
@@ -181,8 +195,10 @@ pub(crate) fn from_directories(
         return Err(refusals::intact_quorum(choice, ours, has_rivals, &report));
     }
     let former = survivors[0].overview.former_member();
+    let described = options.described(state);
+    let mut known = described.iter().chain(state.members.values()).chain(&former);
     let own = match &options.name {
-        Some(name) => state.members.values().chain(&former).find(|member| member.name == *name),
+        Some(name) => known.find(|member| member.name == *name),
         None => options
             .configured(state)
             .or_else(|| recovered_member(ours, plan, state, former.as_ref())),

@@ -37,6 +37,7 @@ pub(crate) fn command_with(request: &Recover, options: &RecoverOptions, further:
     }
     let values = [
         ("name", options.name.clone()),
+        ("peer-urls", Some(options.peer_urls.join(",")).filter(|urls| !urls.is_empty())),
         ("backup", options.backup.as_deref().and_then(super::backup_check::printable)),
         (
             "bump-revision",
@@ -55,10 +56,10 @@ pub(crate) fn command_with(request: &Recover, options: &RecoverOptions, further:
 
 /// A line with the command for only these directories.
 pub(crate) fn only(config: &Config, others: &[&Config], request: &Recover, options: &RecoverOptions) -> String {
-    let (name, in_place) = if config.data_dir == request.data_dir {
-        (options.name.clone(), options.in_place.clone())
+    let (name, peer_urls, in_place) = if config.data_dir == request.data_dir {
+        (options.name.clone(), options.peer_urls.clone(), options.in_place.clone())
     } else {
-        (None, None)
+        (None, Vec::new(), None)
     };
     let request = Recover {
         data_dir: config.data_dir.clone(),
@@ -69,6 +70,7 @@ pub(crate) fn only(config: &Config, others: &[&Config], request: &Recover, optio
         wal_dir: config.wal_dir.clone(),
         compare_wal_dirs: Vec::new(),
         name,
+        peer_urls,
         in_place,
         ..options.clone()
     };

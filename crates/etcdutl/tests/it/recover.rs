@@ -444,6 +444,32 @@ fn recovers_from_a_removed_member() {
 }
 
 #[test]
+fn recovers_as_a_member_that_is_being_replaced() {
+    let url = "http://127.0.0.1:14002";
+    for is_listed in [false, true] {
+        let cluster = Cluster::new(3, "a");
+        cluster.put(1, 2);
+        if is_listed {
+            cluster.change_member(1, 0, |member| member.name.clear());
+        } else {
+            let remove = MemberChange::Remove(cluster.id_of(0)).to_entry(99, None);
+            cluster.append(1, &[(EntryType::EntryConfChange, remove)]);
+        }
+        let options = etcdutl::RecoverOptions {
+            name: Some("m0".to_owned()),
+            peer_urls: vec![url.to_owned()],
+            ..Default::default()
+        };
+        let report = recover_with_options(&cluster, &cluster.dir(1), &[], &options).unwrap();
+        assert_contains(&report, &["member add m1", "member add m2"]);
+        assert_eq!((report.matches("member add ").count(), cluster.recovered_keys()), (2, 2));
+        fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
+        let members = Vec::from_iter(cluster.members(3).into_iter().map(|it| (it.name, it.peer_urls)));
+        assert_eq!(members, [("m0".to_owned(), options.peer_urls)]);
+    }
+}
+
+#[test]
 fn running_member_is_refused() {
     let cluster = Cluster::new(3, "a");
     let locked = Backend::open(&disk(), &cluster.database(0), Options::default()).unwrap();

@@ -137,8 +137,8 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
             .to_owned()
     } else if config.join_existing {
         "no running cluster responds, and --initial-cluster-state is existing. Mount this member's volume, or start the \
-         other members. Only to begin a new, empty cluster: run install.sh --new-cluster on each host, delete the \
-         Helm chart's ConfigMap NAME-founded and then the pods, or start each member once with that setting changed to new"
+         other members. Only to begin a new, empty cluster: run install.sh --new-cluster on each host, follow \
+         Begin again in the Helm guide, or start each member once with that setting changed to new"
             .to_owned()
     } else if data == Data::Leftovers {
         format!(
