@@ -193,10 +193,6 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- if and (or .Values.restore.from .Values.recover.claim) (not .Facts.isNewCluster) }}
 {{- /* The values may be left from the procedure that made this cluster. Otherwise their user expects other data. */}}
 {{- $isAdded := ne (dig "source" "" .Facts.config) (.Values.restore.from | default .Values.recover.claim) }}
-{{- if not (hasKey .Facts.config "claim-name") }}
-{{- /* The chart of 0.2.0 marks a restored cluster only by this flag. */}}
-{{- $isAdded = not (toJson .Facts.set | contains "--initial-cluster-state=existing") }}
-{{- end }}
 {{- if or $isAdded (not (or .Facts.set .Facts.pods)) }}
 {{- fail "a restore or a recovery fills new volumes: also set another storage.claimName. To keep the current data, remove restore and recover from your values" }}
 {{- end }}

@@ -19,9 +19,7 @@
 {{- end }}
 {{- $ca = get $.Facts.newAuthorities $name }}
 {{- else }}
-{{- /* The chart of 0.2.0 wrote no annotation. */}}
-{{- $created := toDate "2006-01-02T15:04:05Z07:00" $old.metadata.creationTimestamp | unixEpoch }}
-{{- $due := dig "metadata" "annotations" "quorate/renew-after" (add $created (mul $authorityDays 43200)) $old | int64 }}
+{{- $due := dig "metadata" "annotations" "quorate/renew-after" "0" $old | int64 }}
 {{- if gt $now $due }}
 {{- /* With the same name and key, the old and the new CA verify each other's certificates. */}}
 {{- $ca = genCAWithKey $name $authorityDays (get $old.data "tls.key" | b64dec) }}
@@ -59,8 +57,7 @@ data:
 {{- $renewal = add $now (mul $.Values.tls.validityDays 43200) }}
 {{- end }}
 {{- if eq $suffix "server" }}
-{{- /* Certificates of one upgrade of 0.2.0 can be seconds apart. */}}
-{{- $serverRenewal = sub $renewal 3600 }}
+{{- $serverRenewal = $renewal }}
 {{- end }}
 ---
 apiVersion: v1
