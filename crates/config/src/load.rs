@@ -146,10 +146,11 @@ impl goflag::Flags for CommandLine {
             return successor.set(&mut Config::new(), value);
         }
         let flag = flags::find(name).ok_or("no such flag")?;
-        flag.set(&mut self.config, value).map_err(|reason| reason.to_string())?;
-        if !self.config.set.insert(flag.name) {
-            self.config.repeated.insert(flag.name);
+        if flag.name == "force-new-cluster" {
+            self.config.repeats_force = self.config.force_new_cluster;
         }
+        flag.set(&mut self.config, value).map_err(|reason| reason.to_string())?;
+        self.config.set.insert(flag.name);
         Ok(())
     }
 }
@@ -186,7 +187,7 @@ fn resolve(line: &mut CommandLine, environment: &[(String, String)], check: Chec
         let mut ignored = std::mem::replace(config, contents.config.clone());
         (config.config_file, config.check_config) = (file.clone(), ignored.check_config);
         // A flag that is ignored still counts as a repetition of the file's setting.
-        config.repeated.clone_from(&given);
+        config.repeats_force = ignored.force_new_cluster;
         protections::apply_beside_file(config, &mut ignored, environment)?;
         let checked = check(config);
         contents.warn(&file);
@@ -297,4 +298,21 @@ fn report(arguments: &[String], result: Result<(), LoadError>) -> Result<(), Exi
         log::warn("advertise client URLs are not set", &[error_field(&failure)]);
     }
     Err(Exit::REFUSED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::unchecked;
+
+    #[test]
+    fn only_a_true_force_is_repeated() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "force-new-cluster: true").unwrap();
+        let key = format!("--config-file={}", file.path().display());
+        let (on, off) = ("--force-new-cluster", "--force-new-cluster=false");
+        for (flags, is_twice) in [([on, on], true), ([&key, on], true), ([off, on], false), ([&key, off], false)] {
+            let config = unchecked(&flags.map(str::to_owned), &[]).unwrap();
+            assert_eq!((config.force_new_cluster, config.repeats_force()), (true, is_twice), "{flags:?}");
+        }
+    }
 }

@@ -305,9 +305,8 @@ pub struct Config {
     /// The flags that were set explicitly: in the configuration file if there is one, otherwise on the command line or
     /// by a variable.
     pub(super) set: BTreeSet<&'static str>,
-    /// The flags that were on the command line more than once. With a configuration file, all flags on the command
-    /// line.
-    pub(super) repeated: BTreeSet<&'static str>,
+    /// The command line has repeated a true `force_new_cluster`, of an earlier flag or of the configuration file.
+    pub(super) repeats_force: bool,
 }
 
 /// The effective values of settings that are 0.
@@ -478,9 +477,8 @@ impl Config {
         self.set.contains(flag)
     }
 
-    /// Whether a flag was on the command line twice, or once together with a configuration file.
-    pub fn is_repeated(&self, flag: &str) -> bool {
-        self.repeated.contains(flag)
+    pub fn repeats_force(&self) -> bool {
+        self.repeats_force
     }
 }
 

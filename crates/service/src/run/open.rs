@@ -308,7 +308,7 @@ pub(crate) fn member_config(prepared: &Prepared) -> lifecycle::Config {
         birth: api::Birth(RandomState::new().hash_one(&config.name)),
         agreed_birth: None,
         counted: Vec::new(),
-        force: match (config.force_new_cluster, config.is_repeated("force-new-cluster")) {
+        force: match (config.force_new_cluster, config.repeats_force()) {
             (false, _) => Force::No,
             (true, false) => Force::Once,
             (true, true) => Force::Twice,
