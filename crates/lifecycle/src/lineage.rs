@@ -99,6 +99,9 @@ pub struct Lineage {
     /// The term of its last entry when it took an old member's place, if that was at a start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) placed_in_term: Option<u64>,
+    /// The term and the index up to which it was recovered. Its own WAL begins again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_to: Option<(u64, u64)>,
     /// The latest comes first. The members of an earlier one can still return.
     pub predecessors: Vec<Predecessor>,
 }
@@ -116,6 +119,7 @@ impl Lineage {
             cluster: cluster.0,
             member: member.0,
             placed_in_term: None,
+            recovered_to: None,
             predecessors,
         }
     }

@@ -290,6 +290,25 @@ async fn a_recovery_of_a_superseded_member_repeats_no_revision() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_recovered_survivor_outranks_a_forced_one_with_less_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    cluster.kill(0);
+    cluster.put(1, "owner", "later").await;
+    (1..3).for_each(|index| cluster.kill(index));
+    recover_in_place(&cluster, 1);
+    // A host that hangs makes the two surveys overlap.
+    let _hung = std::net::TcpListener::bind(("127.0.0.1", cluster.specs[2].peer_port)).unwrap();
+    cluster.restart(1);
+    let listens = async || std::net::TcpStream::connect(("127.0.0.1", cluster.specs[1].peer_port));
+    until(listens, || cluster.log(1)).await;
+    restart_with(&mut cluster, 0, &[FORCE]);
+    assert!(await_exit(&mut cluster, 0, 1).contains("still has a leader"));
+    assert_eq!(cluster.get(1, "owner", false).await.as_deref(), Some("later"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_second_survivor_does_not_start_beside_the_first() {
     let dir = tempfile::Builder::new().prefix("it's ").tempdir().unwrap();
     let mut cluster = start(dir.path(), &[]).await;

@@ -236,7 +236,7 @@ fn recovered_member(first: &Assessment, state: &member::State, options: &Recover
         (None, Some(former)) => member.id == former.id || member.peer_urls == former.peer_urls,
         (None, None) => true,
     };
-    let described = options.described(state);
+    let described = options.described(state, former);
     let listed = state.members.values().chain(first.overview.members.members.values());
     let mut known = described.iter().chain(listed).chain(former);
     options.configured(state).or_else(|| known.find(is_meant)).cloned().ok_or_else(|| {

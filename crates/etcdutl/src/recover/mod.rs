@@ -98,12 +98,13 @@ impl InPlace {
 }
 
 impl RecoverOptions {
-    /// The member that the flags describe in full. The cluster lacks it, or its name, while it is being replaced.
-    fn described(&self, state: &State) -> Option<Member> {
+    /// The member that the flags describe in full. The cluster lacks it, or its name, while it is being replaced. If no
+    /// listed member matches, it takes the place of the `former` owner of the data.
+    fn described(&self, state: &State, former: Option<&Member>) -> Option<Member> {
         let name = self.name.clone().filter(|_| !self.peer_urls.is_empty())?;
         let listed = state.members.values().find(|it| it.peer_urls == self.peer_urls || it.name == name);
         Some(Member {
-            id: listed.map_or(0, |it| it.id),
+            id: listed.or(former).map_or(0, |it| it.id),
             name,
             peer_urls: self.peer_urls.clone(),
             ..Member::default()
@@ -195,7 +196,7 @@ pub(crate) fn from_directories(
         return Err(refusals::intact_quorum(choice, ours, has_rivals, &report));
     }
     let former = survivors[0].overview.former_member();
-    let described = options.described(state);
+    let described = options.described(state, former.as_ref());
     let mut known = described.iter().chain(state.members.values()).chain(&former);
     let own = match &options.name {
         Some(name) => known.find(|member| member.name == *name),
@@ -326,7 +327,7 @@ fn token(own: &Member, plan: &Plan, bump_revision: u64) -> String {
 /// Writes the new data directory, and returns its description for the report.
 fn build(
     disk: &DynDisk,
-    surviving_data: SurvivingData,
+    mut surviving_data: SurvivingData,
     own: &Member,
     output: &Path,
     bump_revision: u64,
@@ -338,6 +339,7 @@ fn build(
         (own.name, own.peer_urls) = (in_place.name.clone(), in_place.peer_urls.clone());
     }
     let own = &own;
+    surviving_data.ancestry.recovered_to = Some((surviving_data.plan.last.term, surviving_data.plan.last.index));
     let ((name, initial_cluster), plan) = (alone(own), &surviving_data.plan);
     let restore = Restore {
         snapshot: plan.owner.db_path(),

@@ -12,6 +12,7 @@ pub(crate) struct Ancestry {
     predecessor: Predecessor,
     /// A second cluster that the member replaces.
     pub other: Option<Predecessor>,
+    pub recovered_to: Option<(u64, u64)>,
     /// Of the surviving members that had been recovered before.
     earlier: Vec<Lineage>,
 }
@@ -27,6 +28,7 @@ impl Ancestry {
         Ancestry {
             predecessor,
             other: None,
+            recovered_to: None,
             earlier: earlier.collect(),
         }
     }
@@ -37,6 +39,7 @@ impl Ancestry {
         (source.members.members.len() > 1).then(|| Ancestry {
             predecessor: Predecessor::of_restore(source.cluster(), &source.members, &own.peer_urls),
             other: None,
+            recovered_to: None,
             earlier: Vec::new(),
         })
     }
@@ -44,6 +47,7 @@ impl Ancestry {
     pub(super) fn record(&self, disk: &DynDisk, member_dir: &Path, new: &RestoredCluster) -> Result<(), Failure> {
         let mut lineage = Lineage::new(new.cluster_id, new.member_id, self.predecessor.clone(), &self.earlier);
         lineage.predecessors.extend(self.other.clone());
+        lineage.recovered_to = self.recovered_to;
         let recorded = LineageFiles::new(disk, member_dir).record_recovered(&lineage);
         recorded.map_err(|error| Failure::new(compat::errno::at_path("write", member_dir, &error)))
     }

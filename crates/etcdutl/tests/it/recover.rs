@@ -461,8 +461,7 @@ fn recovers_as_a_member_that_is_being_replaced() {
             ..Default::default()
         };
         let report = recover_with_options(&cluster, &cluster.dir(1), &[], &options).unwrap();
-        assert_contains(&report, &["member add m1", "member add m2"]);
-        assert_eq!((report.matches("member add ").count(), cluster.recovered_keys()), (2, 2));
+        assert_eq!((report.contains("member add m1"), cluster.recovered_keys()), (is_listed, 2));
         fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
         let members = Vec::from_iter(cluster.members(3).into_iter().map(|it| (it.name, it.peer_urls)));
         assert_eq!(members, [("m0".to_owned(), options.peer_urls)]);

@@ -126,7 +126,7 @@ impl Succession {
     fn decide(&self, standing: &Standing, heard: Option<&Heard<'_>>) -> Decision {
         let own = Claim {
             member: self.rivals.former,
-            last: standing.last,
+            last: self.rivals.recovered_to.unwrap_or(standing.last),
         };
         let mut urls: Vec<String> = self.rivals.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
         urls.sort_unstable();

@@ -69,6 +69,7 @@ impl LineageFiles {
         if self.is_refused()? {
             return Ok(Some(Recovery::Refused));
         }
+        let recovered_to = lineage.recovered_to;
         // A member that was alone leaves no rival, but the members of the cluster before it would stop for this one.
         // So all that would stop are asked.
         let mut replaced = lineage.of_replaced().predecessors;
@@ -78,6 +79,7 @@ impl LineageFiles {
                 cluster: latest.cluster.map(ClusterId),
                 former: MemberId(latest.member),
                 successor: Some(owner.member),
+                recovered_to,
                 members: replaced.iter().flat_map(|it| it.abandoned.clone()).collect(),
             })
         }))

@@ -25,6 +25,8 @@ pub(crate) struct Rivals {
     pub former: MemberId,
     /// The recovered member's new ID. An earlier recovery from the same data has given it the same one.
     pub successor: Option<MemberId>,
+    /// The term and the index of the last of their entries that the recovered member has.
+    pub recovered_to: Option<(u64, u64)>,
     pub members: Vec<Abandoned>,
 }
 
@@ -34,6 +36,7 @@ impl Rivals {
             cluster: Some(owner.cluster),
             former: owner.member,
             successor: None,
+            recovered_to: None,
             members: others.iter().map(Abandoned::from).collect(),
         }
     }

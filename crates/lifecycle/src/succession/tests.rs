@@ -209,6 +209,7 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
             cluster,
             former: MemberId(2),
             successor: None,
+            recovered_to: None,
             members,
         };
         assert!(rivals.include(&elsewhere(forced_etcd().found, None)));
@@ -260,6 +261,7 @@ fn a_sibling_from_before_its_replacement_is_a_rival() {
         cluster: Some(OLD),
         former: MemberId(2),
         successor: None,
+        recovered_to: None,
         members: predecessor(OLD, 2, &[21, 2, 3]).abandoned,
     };
     assert!(rivals.include(&elsewhere(recovered().found, Some(lineage()))));
