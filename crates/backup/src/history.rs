@@ -56,7 +56,8 @@ impl History {
         // A store deletes many objects at once, in any order.
         let last = paths.pop();
         target.store().remove_all(&paths)?;
-        target.store().remove_all(last.as_slice())
+        target.store().remove_all(last.as_slice())?;
+        target.store().remove_folder(&self.name.to_string())
     }
 
     pub fn of(name: HistoryName, items: &[Item]) -> History {

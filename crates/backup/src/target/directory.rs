@@ -54,6 +54,14 @@ impl Store for DirectoryStore {
         }
     }
 
+    fn remove_folder(&self, dir: &str) -> io::Result<()> {
+        let dir = self.root.join(dir);
+        match fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(with_path(&dir, &error)),
+            _ => Ok(()),
+        }
+    }
+
     /// A missing root may be a share that is not mounted. So it is an error, and nothing creates it.
     fn folders(&self) -> io::Result<Vec<String>> {
         if !self.root.try_exists().map_err(|error| with_path(&self.root, &error))? {
@@ -246,6 +254,17 @@ mod tests {
         }
         drop(target.write("a/4", MIN_SWEEP_BYTES + 1).unwrap());
         assert_eq!([object, stale, recent].map(|path| path.exists()), [true, false, true]);
+    }
+
+    #[test]
+    fn a_deleted_history_leaves_no_partial_upload() {
+        let temp = tempfile::tempdir().unwrap();
+        let target = Target::open(&format!("file://{}", temp.path().display())).unwrap();
+        let name = "0000000000000001-20261218T080000Z";
+        target.put(&format!("{name}/1"), b"one").unwrap();
+        fs::write(temp.path().join(format!("{name}/2{UNFINISHED}")), "secret").unwrap();
+        crate::History::list_all(&target).unwrap()[0].delete(&target).unwrap();
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 0);
     }
 
     #[test]

@@ -66,6 +66,11 @@ pub trait Store: Send + Sync {
         Ok(())
     }
 
+    /// Removes a directory whose objects are gone, with any partial uploads that listings omit.
+    fn remove_folder(&self, _folder: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     /// How many objects are worth reading at once.
     fn parallelism(&self) -> usize {
         4
