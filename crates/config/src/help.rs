@@ -20,7 +20,7 @@ pub(crate) const USAGE: &str = "Usage:
     Print all flags.
 
   etcd --config-file FILE
-    Start a server from a YAML configuration file; other flags and environment variables are ignored.
+    Start a server from a YAML configuration file; other flags and variables are ignored, except for protections.
 ";
 
 /// The help for all flags, by group.

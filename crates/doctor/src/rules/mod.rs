@@ -257,7 +257,7 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
         ));
     }
     if member.report().is_none() {
-        gaps.push("disk space, memory and CPU limits, packet loss, stalls after its first hour, causes of elections, rejected, peer and CA certificates, and which prefix or client is at fault. These need Quorate.".to_owned());
+        gaps.push("disk space, memory and CPU limits, packet loss, stalls after its first hour, causes of elections, rejected, peer and CA certificates, and which prefix or client is at fault. These need Quorate, and with authentication the root role.".to_owned());
     } else if let Some(reason) = error("Report") {
         gaps.push(format!(
             "key names and client addresses ({reason}). These need a member that serves clients, and the root role."

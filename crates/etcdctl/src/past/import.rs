@@ -64,6 +64,7 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
             format!("in this snapshot, namespace {namespace} is already being deleted: {advice}"),
         ));
     }
+    let object = object.map(|kv| kv.key.clone());
     // The name of each encryption key is enough, so the values need not fit into memory.
     let mut encrypted = Vec::new();
     let order = objects::order(&mut keys, layout.as_ref(), |key| {
@@ -86,6 +87,17 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     }
     let session = context.connect().await?;
     let is_json = session.printer().is_json()?;
+    if let Some(key) = object
+        && session
+            .timed_client()
+            .range(&get(&key))
+            .await?
+            .kvs
+            .iter()
+            .any(objects::is_being_deleted)
+    {
+        return Err(Exit::new(ERROR, format!("{} is terminating{}", printable(&key), objects::WAIT)));
+    }
     if !context.flags.flag("allow-unused-encryption-key") {
         let (everything, client) = (Selection::Prefix(Bytes::new()), session.timed_client());
         print::without_blocking(move || {

@@ -83,6 +83,9 @@ fn root<'k>(selection: &'k Selection, key: &'k [u8]) -> Option<&'k [u8]> {
     }
 }
 
+pub(super) const WAIT: &str = ", so Kubernetes would delete its objects again: wait until it is gone. If it stays, \
+    kubectl describe namespace names the finalizers that hold it";
+
 /// Refuses to write into a namespace that Kubernetes is deleting, in `state`.
 pub(super) fn check_namespaces(
     selection: &Selection,

@@ -83,7 +83,7 @@ pub(super) fn undo(invocation: &Invocation) -> Result<(), Exit> {
                 selection,
                 &Vec::from_iter(steps.iter().filter_map(|it| it.then.clone())),
                 &latest,
-                WAIT,
+                objects::WAIT,
             )?;
         }
         let mut writer = Writer::new(source.client.clone(), *is_json);
@@ -132,9 +132,6 @@ fn reverse(invocation: &Invocation, steps: &[Step], report: &Report) -> String {
 
 const ORPHANS: &str = "the kept objects would stay without their namespace. To delete them with it, use kubectl delete \
     namespace instead";
-const WAIT: &str = ", so Kubernetes would delete its objects again: wait until it is gone. If it stays, \
-    kubectl describe namespace names the finalizers that hold it";
-
 fn confirm(count: usize) -> Result<bool, Exit> {
     print::out(format!("Write {count} of the keys? [y/N] ").as_bytes());
     let answer = Lines::default().next().map_err(|error| Exit::new(ERROR, error.to_string()))?;
@@ -226,7 +223,7 @@ fn plan(invocation: &Invocation) -> Result<Plan, Exit> {
     let order = objects::order(&mut puts, selection.namespace().as_ref(), |kv| Ok(kv.clone()))?;
     let places: HashMap<_, _> = puts.iter().map(|kv| &kv.key).zip(0..).collect();
     steps.sort_by_key(|step| places.get(&step.key).copied().unwrap_or(usize::MAX));
-    objects::check_namespaces(selection, &puts, &latest, WAIT)?;
+    objects::check_namespaces(selection, &puts, &latest, objects::WAIT)?;
     objects::check_namespaces(selection, &puts, &then, &format!(" at revision {to}: choose an earlier point"))?;
     if !flags.flag("allow-unused-encryption-key") {
         let encrypted = puts

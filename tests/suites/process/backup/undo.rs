@@ -246,6 +246,23 @@ fn an_import_and_an_undo_doubt_an_encrypted_value() {
 }
 
 #[test]
+fn an_import_waits_until_a_terminating_namespace_is_gone() {
+    let (member, dir) = member_without_backup();
+    let (shell, file) = (Shell(&member), dir.path().join("saved.db").display().to_string());
+    shell.put_object("namespaces/shop", "Namespace", json!({}));
+    shell.put_object("pods/shop/a", "Pod", json!({}));
+    shell.ok(&format!("etcdctl snapshot save {file}; etcdctl del /registry/pods/shop/a"));
+    shell.put_object("namespaces/shop", "Namespace", json!({"status": {"phase": "Terminating"}}));
+    let import = format!("etcdctl snapshot import {file} --kubernetes-namespace=shop");
+    shell.fails(&import, "wait until it is gone");
+    assert!(
+        shell
+            .ok(&format!("etcdctl del /registry/namespaces/shop; {import}"))
+            .contains("2 created")
+    );
+}
+
+#[test]
 fn the_guards_hold_under_a_longer_prefix_and_a_plan_tells_of_hidden_changes() {
     let (member, _dir) = member_without_backup();
     let shell = Shell(&member);
