@@ -23,8 +23,8 @@ use crate::survey::{Claim, Response};
 pub use standing::Force;
 pub(crate) use standing::Standing;
 
-const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster). The other members may then \
-                        stop, but that is not certain, so keep them down";
+const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster), or once beside its key in \
+                        --config-file. The other members may then stop, but that is not certain, so keep them down";
 
 /// How a member starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -138,7 +138,8 @@ pub(crate) fn next_step(config: &Config, data: Data, answers: &[(String, Answer)
     } else if config.join_existing {
         "no running cluster responds, and --initial-cluster-state is existing. Mount this member's volume, or start the \
          other members. Only to begin a new, empty cluster: run install.sh --new-cluster on each host, follow \
-         Begin again in the Helm guide, or start each member once with that setting changed to new"
+         \"Begin again with an empty cluster\" in the manual for the Helm chart, or start each member once with that \
+         setting changed to new"
             .to_owned()
     } else if data == Data::Leftovers {
         format!(
