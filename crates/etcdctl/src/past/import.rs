@@ -87,16 +87,11 @@ pub(super) async fn import(mut context: Context) -> Result<(), Exit> {
     }
     let session = context.connect().await?;
     let is_json = session.printer().is_json()?;
-    if let Some(key) = object
-        && session
-            .timed_client()
-            .range(&get(&key))
-            .await?
-            .kvs
-            .iter()
-            .any(objects::is_being_deleted)
-    {
-        return Err(Exit::new(ERROR, format!("{} is terminating{}", printable(&key), objects::WAIT)));
+    if let Some(key) = object {
+        let live = session.timed_client().range(&get(&key)).await?;
+        if live.kvs.iter().any(objects::is_being_deleted) {
+            return Err(Exit::new(ERROR, format!("{} is terminating{}", printable(&key), objects::WAIT)));
+        }
     }
     if !context.flags.flag("allow-unused-encryption-key") {
         let (everything, client) = (Selection::Prefix(Bytes::new()), session.timed_client());

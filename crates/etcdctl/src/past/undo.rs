@@ -132,6 +132,7 @@ fn reverse(invocation: &Invocation, steps: &[Step], report: &Report) -> String {
 
 const ORPHANS: &str = "the kept objects would stay without their namespace. To delete them with it, use kubectl delete \
     namespace instead";
+
 fn confirm(count: usize) -> Result<bool, Exit> {
     print::out(format!("Write {count} of the keys? [y/N] ").as_bytes());
     let answer = Lines::default().next().map_err(|error| Exit::new(ERROR, error.to_string()))?;
