@@ -101,7 +101,10 @@ impl RecoverOptions {
     /// The member that the flags describe in full. The cluster lacks it, or its name, while it is being replaced. If no
     /// listed member matches, it takes the place of the `former` owner of the data.
     fn described(&self, state: &State, former: Option<&Member>) -> Option<Member> {
-        let name = self.name.clone().filter(|_| !self.peer_urls.is_empty())?;
+        if self.peer_urls.is_empty() {
+            return None;
+        }
+        let name = self.name.clone()?;
         let listed = state.members.values().find(|it| it.peer_urls == self.peer_urls || it.name == name);
         Some(Member {
             id: listed.or(former).map_or(0, |it| it.id),
